@@ -39,7 +39,8 @@ export type AttemptErrorCode =
   | "RESULT_INVALID"
   | "ALREADY_PROCESSED"
   | "COMMITTED_TWICE"
-  | "START_DEADLINE_MISSED";
+  | "START_DEADLINE_MISSED"
+  | "FINISH_DEADLINE_MISSED";
 
 /** A validation problem and its location. Never contains the invalid value itself. */
 export interface Issue {

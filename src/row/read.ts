@@ -74,6 +74,8 @@ export interface StoredJobDetails extends StoredJob {
    * requeue.
    */
   readonly startBy: Date | null;
+  /** The deadline from `finishWithin`, if the job has one. A requeue removes it. */
+  readonly finishBy?: Date;
   /** The last ten errors, oldest first, including those from before a requeue. */
   readonly errors: readonly StoredError[];
   /**

@@ -176,6 +176,16 @@ export const UNVALIDATED_PAYLOAD_VERSION = 0;
 export const hasUnvalidatedPayload = (job = ""): string =>
   `${job}payload_version = ${UNVALIDATED_PAYLOAD_VERSION} and ${job}trace_context is null`;
 
+/** The columns that store the deadlines of `startWithin` and `finishWithin`. */
+export type DeadlineColumn = "start_by" | "finish_by";
+
+/**
+ * SQL for a job's deadline, if it applies. Jobs enqueued through the SQL function are exempt. That
+ * function can postpone a job by debouncing, but cannot extend its deadlines.
+ */
+export const validDeadlineSql = (column: DeadlineColumn): string =>
+  `case when (${hasUnvalidatedPayload()}) is not true then ${column} end`;
+
 // The tag index groups jobs into "sections" of consecutive ids. Changing these definitions requires
 // a new index.
 

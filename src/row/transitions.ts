@@ -113,19 +113,20 @@ export const setBlocked = (condition?: string): string =>
   setColumn("blockers", `${BLOCKED}`, condition);
 
 /**
- * Requeues a failed or cancelled job: due now, with its attempts reset and no start deadline.
+ * Requeues a failed or cancelled job: due now, with its attempts reset and no deadlines.
  *
  * The lease version is unchanged, since the next claim increments it and workers only write to
  * running jobs. The error history is kept. A job with an ordering key starts out blocked, since the
  * key may have another unfinished job.
  *
- * @param keepsTime Rows that match keep their due time and start deadline.
+ * @param keepsTime Rows that match keep their due time and deadlines.
  */
 export const setRequeued = (keepsTime: string): string => `
   status = 'queued', outcome = null, finished_at = null,
-  (available_at, unshifted_at, waits_for, start_by) = (
+  (available_at, unshifted_at, waits_for, start_by, finish_by) = (
     select coalesce(kept_at, statement_timestamp()), ${unshiftedDueAtSql("kept_at")},
-      case when kept_at is not null then waits_for end, case when kept_at is not null then start_by end
+      case when kept_at is not null then waits_for end, case when kept_at is not null then start_by end,
+      case when kept_at is not null then finish_by end
     from (select case when ${keepsTime} then ${realDueAtSql("")} end as kept_at offset 0) as due
   ),
   blockers = case when ordering_key is null then 0 else ${BLOCKED} end,
@@ -178,15 +179,21 @@ export const setCutOffAt = (isCutOff: string): string => `
   ${setColumn("unshifted_at", "null", `not (${isCutOff})`)}`;
 
 /**
- * Moves a job that has not started, and its start deadline. A time in the past counts as now, since
+ * Moves a job that has not started, and its deadlines. A time in the past counts as now, since
  * it would be behind the workers' scan cursors. A job that is already due then keeps its position.
  */
 export function setRescheduled(at: string): string {
   const dueAt = `case when ${at} > statement_timestamp() then ${at} else least(available_at, statement_timestamp()) end`;
+  // In seconds, because the length of a day depends on the session's time zone.
+  const move = (deadline: string): string =>
+    setColumn(
+      deadline,
+      `${dueAt} + date_part('epoch', ${deadline} - available_at) * interval '1 second'`,
+      `isfinite(${deadline}) and isfinite(available_at)`,
+    );
   return `available_at = ${dueAt}, unshifted_at = ${unshiftedDueAtSql(at)},
-  -- In seconds, because the length of a day depends on the session's time zone.
-  start_by = case when isfinite(start_by) and isfinite(available_at)
-    then ${dueAt} + date_part('epoch', start_by - available_at) * interval '1 second' else start_by end,
+  ${move("start_by")},
+  ${move("finish_by")},
   -- Unpark the job, since parked jobs are assumed to be due.
   line_checked_at = case when line_checked_at is not null then statement_timestamp() end`;
 }

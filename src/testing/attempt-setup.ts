@@ -92,11 +92,16 @@ function sortKeys(value: unknown): unknown {
 /** Why a worker aborts a handler: the code of `signal.reason`. */
 export type AbortCode = Extract<
   AttemptErrorCode,
-  "ATTEMPT_TIMED_OUT" | "JOB_CANCELLED" | "LEASE_LOST" | "WORKER_STOPPING"
+  | "ATTEMPT_TIMED_OUT"
+  | "FINISH_DEADLINE_MISSED"
+  | "JOB_CANCELLED"
+  | "LEASE_LOST"
+  | "WORKER_STOPPING"
 >;
 
 const ABORT_CODES: readonly unknown[] = [
   "ATTEMPT_TIMED_OUT",
+  "FINISH_DEADLINE_MISSED",
   "JOB_CANCELLED",
   "LEASE_LOST",
   "WORKER_STOPPING",

@@ -11,6 +11,8 @@ import {
   nextDueSql,
   toNextDue,
 } from "../engine/next-due.js";
+import { type NamesWithDeadline, nextDeadlineSql } from "../features/deadlines/sql.js";
+import { namesWithDeadlines } from "../features/deadlines/worker.js";
 import { type CancelsRunningNames, pendingCancelCheck } from "../features/debounce/outdated-sql.js";
 import { getCancelsRunningNames } from "../features/debounce/worker.js";
 import { hasFollowUpWorkSql } from "../features/follow-ups/cancelled-sql.js";
@@ -27,8 +29,6 @@ import {
   type SchedulePatterns,
   userSchedulesDueFragment,
 } from "../features/schedules/sql.js";
-import { nextStartDeadlineSql } from "../features/start-within/sql.js";
-import { namesWithStartWithin } from "../features/start-within/worker.js";
 import { jobsToWakeSql } from "../features/steps/sql/wake.js";
 import { badPayloadRetryAtSql } from "../features/unreadable/sql.js";
 
@@ -48,8 +48,8 @@ export interface NextDueOptions extends ServedJobs {
   readonly namesWithCancelHook?: readonly string[];
   /** Job names for which enqueueing a replacement cancels the running job. @default none */
   readonly cancelsRunningNames?: CancelsRunningNames;
-  /** The names of jobs that have a deadline for starting (`startWithin`). @default none */
-  readonly namesWithDeadline?: readonly string[];
+  /** The names of jobs that have a deadline, by its kind. @default none */
+  readonly namesWithDeadline?: readonly NamesWithDeadline[];
   /**
    * An unreadable job is not due for a while if all of these workers have tried it. With an empty
    * list, that is every such job. @default none is skipped
@@ -75,7 +75,7 @@ export const toNextDueOptions = (
   hasMessages: Object.keys(messages).length > 0,
   namesWithCancelHook: namesWithWhenCancelled(jobs, names),
   cancelsRunningNames: getCancelsRunningNames(jobs, names),
-  namesWithDeadline: namesWithStartWithin(jobs, names),
+  namesWithDeadline: namesWithDeadlines(jobs, names),
 });
 
 /**
@@ -114,7 +114,7 @@ export const nextDueSqlFragments = (options: NextDueOptions): readonly NextDueFr
   pendingCancelCheck(options.cancelsRunningNames ?? {}, UNBLOCK_TASK),
   jobsToWakeSql(options.hasMessages),
   hasFollowUpWorkSql(options.namesWithCancelHook ?? []),
-  nextStartDeadlineSql(options.namesWithDeadline ?? []),
+  ...(options.namesWithDeadline ?? []).map(nextDeadlineSql),
   LEGACY_ROWS_DUE_FRAGMENT,
   nextScheduleDueSql(options.schedules ?? {}, options.userScheduleJobs),
 ];
@@ -127,7 +127,7 @@ export const nextDueSqlFragments = (options: NextDueOptions): readonly NextDueFr
  * - Ordering keys whose next job must be unblocked, or whose first job a newer one replaces.
  * - Jobs whose wait for other jobs is over, and undelivered messages.
  * - Cancelled jobs whose `whenCancelled` job has not been enqueued.
- * - Jobs that have missed their `startWithin` deadline, even in a paused queue.
+ * - Jobs that have missed a deadline, even in a paused queue.
  * - Rows that are still in the format of version 0.2.0.
  * - Schedules.
  *

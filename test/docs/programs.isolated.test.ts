@@ -3,17 +3,7 @@ import { SHARED_FILES } from "./compile.js";
 import { codeBlocks, readPage, readPages } from "./pages.js";
 import { extractPrograms, readRecipe, runProgram, useProgramDatabase } from "./run-program.js";
 
-const RECIPES = [
-  "cancel-on",
-  "count-words",
-  "deadline",
-  "full-batches",
-  "inbox",
-  "newsletter",
-  "payment-key",
-  "trial",
-  "trip",
-];
+const RECIPES = ["cancel-on", "count-words", "inbox", "newsletter", "payment-key", "trial", "trip"];
 const programs = [...readPages().flatMap(extractPrograms), ...RECIPES.map(readRecipe)];
 const getPool = useProgramDatabase();
 

@@ -47,6 +47,7 @@ export function getJobFields(
     textField("waits for", waitsFor && WAIT_REASON_LABELS[waitsFor]),
     timeField("due", isNeverDue(availableAt) ? null : availableAt),
     timeField("start by", job.startBy),
+    timeField("finish by", job.finishBy ?? null),
     timeField("started", job.startedAt),
     timeField("finished", job.finishedAt),
     monospaceField("worker", job.lockedBy),

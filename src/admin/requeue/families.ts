@@ -15,10 +15,10 @@ import {
   hasLiveLease,
   hasOutcome,
   hasStatus,
-  hasUnvalidatedPayload,
   isFailedAndBlocksKey,
   needsWhenCancelledJob,
   STATUS_IS_FAILED_OR_CANCELLED,
+  validDeadlineSql,
 } from "../../row/states.js";
 import {
   belongsToCurrentJob,
@@ -58,8 +58,8 @@ export interface JobForRequeue {
    * failed.
    */
   readonly whenFailed: FailureMetadata["whenFailed"] | null;
-  /** Whether the `startWithin` deadline passed before the handler was ever called. */
-  readonly isExpired: boolean;
+  /** The option whose deadline has passed, if any. */
+  readonly missedDeadline: "startWithin" | "finishWithin" | null;
   readonly hasIdempotencyKey: boolean;
   readonly hasOrderingKey: boolean;
   /** Whether a step or a wait has completed. Loaded only if the requeue deletes steps. */
@@ -341,7 +341,8 @@ const relatedJobsSql = (archives: Archives): string => `
         ${IS_JOB_REPLACED_SQL} as is_replaced, (${isFailedAndBlocksKey()}) is true as blocks_key,
         ${hasStatus("cancelled")} and (${needsWhenCancelledJob("listed.")}) is not true as has_cancel_follow_up,
         case when ${STATUS_IS_FAILED_OR_CANCELLED} then ${failureMetadataSql("whenFailed")} end as when_failed,
-        (start_by <= statement_timestamp() and not (${hasUnvalidatedPayload()})) is true as is_expired,
+        case when ${validDeadlineSql("start_by")} <= statement_timestamp() then 'startWithin'
+          when ${validDeadlineSql("finish_by")} <= statement_timestamp() then 'finishWithin' end as missed_deadline,
         case when ${hasStatus("failed")} then error_history -> -1
           -- The job may have failed, and then been cancelled to unblock its ordering key.
           when ${hasStatus("cancelled")} and holds_key then jsonb_build_object('afterStep', error_history -> -1 -> 'afterStep')
@@ -353,7 +354,7 @@ const relatedJobsSql = (archives: Archives): string => `
     'id', id, 'name', name, 'status', status, 'version', version, 'isLeased', (${hasLiveLease()}) is true,
     'isReplaced', is_replaced, 'hasIdempotencyKey', idempotency_key is not null, 'hasOrderingKey', ordering_key is not null,
     'hasFreedKey', freed_key is not null, 'hasCancelFollowUp', has_cancel_follow_up, 'blocksOrderingKey', blocks_key, 'parentStepId', parent_id, 'steps', (${jobStepsSql(archives)}),
-    'whenFailed', when_failed, 'isExpired', is_expired,
+    'whenFailed', when_failed, 'missedDeadline', missed_deadline,
     'hasCompletedStep', $from_start::boolean and (
       select id from {steps} as step where job_id = job.id and kind in ('step', 'message', 'sleep') and position is not null and not has_failed
         and ${belongsToCurrentJob("step")} limit 1

@@ -16,7 +16,8 @@ export function describeRequeueRisk(job: JobForRequeue, objection: RequeueRisk):
   if (objection.answer === "handled") return describeParentOutcome(job, objection) + blockingNote;
   const subject = objection.job === job ? "It" : `Its child job ${formatJobLabel(objection.job)}`;
   if (objection.answer === "unknown") return `${subject} ${describeLostChildren(objection)}`;
-  if (objection.isExpired) return `${subject} missed its startWithin deadline.${blockingNote}`;
+  if (objection.isExpired)
+    return `${subject} missed its ${objection.job.missedDeadline} deadline.${blockingNote}`;
   const { whenFailed } = objection.job;
   if (whenFailed?.compensates === true)
     return `${subject} triggered the follow-up "${whenFailed.job}", which undoes or replaces its work.${blockingNote}`;

@@ -51,7 +51,7 @@ export type RequeueRisk =
       readonly cause: "lost" | "blocked" | "conflict";
     }
   /**
-   * The job missed its `startWithin` deadline, or the app may have undone its work, for example
+   * The job missed a deadline, or the app may have undone its work, for example
    * with a refund. If `step` is set, that step failed and later steps may have undone the work.
    * Otherwise the job's `whenFailed` or `whenCancelled` job may have done so.
    */
@@ -104,7 +104,7 @@ export function decideRequeue(
   const objections = [
     ...findLostChildren(families, members, conflicts),
     ...findRequeueRisks(families, members, conflicts),
-    ...checkStartDeadline(root),
+    ...checkDeadline(root),
   ];
   const objection = objections.find((each) => !isAccepted(each, options));
   if (objection !== undefined) return { answer: "rejected", objection };
@@ -267,11 +267,11 @@ function planJobActions(
 }
 
 /**
- * Returns a reason not to requeue the job if it missed its `startWithin` deadline. Descendants are
+ * Returns a reason not to requeue the job if it missed a deadline. Descendants are
  * not checked: an expired child runs again if its requeued parent needs it.
  */
-const checkStartDeadline = (root: JobForRequeue): readonly RequeueRisk[] =>
-  root.isExpired ? [{ answer: "gave_up", job: root, isExpired: true }] : [];
+const checkDeadline = (root: JobForRequeue): readonly RequeueRisk[] =>
+  root.missedDeadline ? [{ answer: "gave_up", job: root, isExpired: true }] : [];
 
 /** A step that has lost all of its children enqueues them again. It cannot enqueue only some. */
 const enqueuesAgain = (job: JobForRequeue, step: StepForRequeue, action?: RequeueAction): boolean =>

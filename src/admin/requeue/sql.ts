@@ -46,7 +46,7 @@ import { type CorrectedJob, SET_CORRECTED } from "./correction.js";
  * - `gave_up`: the job's work may have been undone, and a rerun would ignore that. Either the
  *   function ran more steps after a failure and then failed, as a saga does, or the job triggered
  *   its `whenCancelled` follow-up or a `whenFailed` follow-up with `compensates`. Also returned if
- *   the job missed its `startWithin` deadline.
+ *   the job missed a deadline.
  * - `replaced`: the parent has started over, and enqueues a new job instead.
  * - `keys_taken`: the job cannot start over, because children completed under an idempotency key and
  *   would not run again. It may have undone their work, or its payload has been corrected since.

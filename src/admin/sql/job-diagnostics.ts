@@ -34,9 +34,9 @@ import type { JobState } from "../../row/types.js";
 import type { StoredWorker } from "./queue-controls.js";
 import { HEARTBEAT_SLACK_MS } from "./recent-runs.js";
 import {
+  DEADLINE_COLUMNS,
   HAS_STEPS_SQL,
   readStoredJob,
-  START_DEADLINE_SQL,
   STORED_JOB_COLUMNS,
 } from "./stored-job.js";
 
@@ -45,8 +45,9 @@ export interface JobDiagnostics {
   readonly job: StoredJob;
   /** The step that threw the job's last error, if any. */
   readonly errorStep: string | null;
-  /** The job's `startWithin` deadline, if any. */
+  /** The job's `startWithin` and `finishWithin` deadlines, if any. */
   readonly startBy: Date | null;
+  readonly finishBy: Date | null;
   /** When these diagnostics were read, by the database clock. */
   readonly now: Date;
   /** When the job's queue was paused. Null if it is not paused. */
@@ -102,7 +103,7 @@ const MAY_BE_OVERTAKEN_SQL = `(
 const JOB_DIAGNOSTICS_SQL = `
   with lately_run as materialized (${LATELY_RUN_SQL}),
   found as materialized (
-    select ${STORED_JOB_COLUMNS}, error_history -> -1 ->> 'step' as "errorStep", ${START_DEADLINE_SQL} as "startBy",
+    select ${STORED_JOB_COLUMNS}, error_history -> -1 ->> 'step' as "errorStep", ${DEADLINE_COLUMNS},
       date_part('epoch', statement_timestamp()) * 1000::float8 as now,
       (select date_part('epoch', paused_at) * 1000::float8 from {controls} as control where control.queue = job.queue) as "pausedAt",
       (select coalesce(jsonb_agg(distinct jsonb_build_object('queues', queues, 'names', array[job.name])), '[]')
@@ -141,11 +142,20 @@ const JOB_DIAGNOSTICS_SQL = `
 
 const READ_DIAGNOSTICS = statement("read_diagnostics", withoutJit(JOB_DIAGNOSTICS_SQL, "job"));
 
-type Converted = "job" | "startBy" | "now" | "pausedAt" | "limit" | "key" | "unreadable";
+type Converted =
+  | "job"
+  | "startBy"
+  | "finishBy"
+  | "now"
+  | "pausedAt"
+  | "limit"
+  | "key"
+  | "unreadable";
 
 /** What the statement returns besides the job's columns. Times are milliseconds since 1970. */
 interface DiagnosticsJson extends Omit<JobDiagnostics, Converted> {
   readonly startBy: number | string | null;
+  readonly finishBy: number | string | null;
   readonly now: number;
   readonly pausedAt: number | string | null;
   readonly limit: LimitUsageJson | null;
@@ -178,6 +188,7 @@ export async function readJobDiagnostics(
     ...json,
     job,
     startBy: epochMsToDateOrNull(json.startBy),
+    finishBy: epochMsToDateOrNull(json.finishBy),
     now: epochMsToDate(json.now),
     pausedAt: epochMsToDateOrNull(json.pausedAt),
     limit: json.limit && parseLimitUsage(json.limit),

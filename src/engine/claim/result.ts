@@ -2,6 +2,7 @@
 import type { TaggedRow } from "../../db/statements/compose.js";
 import { keyOutcomeSql } from "../../row/deleted-key.js";
 import type { Attempt } from "../../row/fence.js";
+import { validDeadlineSql } from "../../row/states.js";
 import type { BatchRetry } from "../../row/types.js";
 import { type ClaimRequest, listQueueAndJobNames, type SortPosition } from "./request.js";
 
@@ -30,6 +31,8 @@ interface OptionalJobFields {
   readonly firstUnreadableAt?: string;
   /** Whether the job has to start by a certain time. */
   readonly hasDeadline: boolean;
+  /** The time from the claim until the job's `finishWithin` deadline, in milliseconds. */
+  readonly finishInMs?: number;
 }
 
 export interface ClaimedJob extends Attempt, OptionalJobFields {
@@ -220,6 +223,10 @@ const OPTIONAL_FIELDS: Readonly<Record<keyof OptionalJobFields, OptionalFieldSql
     value: `jsonb_path_query_first(error_history, '$[*] ? (@.dueAt > 0).at')`,
   },
   hasDeadline: { column: "start_by", value: "true" },
+  finishInMs: {
+    column: "finish_by",
+    value: `case when isfinite(finish_by) then date_part('epoch', ${validDeadlineSql("finish_by")} - statement_timestamp()) * 1000::float8 end`,
+  },
 };
 
 const optionalColumns = new Set(Object.values(OPTIONAL_FIELDS).map(({ column }) => column));

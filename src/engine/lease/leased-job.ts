@@ -51,6 +51,8 @@ export interface UsageTrackedSignal {
  */
 export class LeasedJob {
   readonly definition: JobDefinition;
+  /** The `finishWithin` deadline. It is never earlier than on the server's clock. */
+  readonly #finishByMs: number;
   #job: ClaimedJob;
   #phase: AttemptPhase = "waiting";
   #leasedAtMs: number;
@@ -90,6 +92,7 @@ export class LeasedJob {
     this.#job = job;
     this.definition = definition;
     this.#leasedAtMs = leasedAtMs;
+    this.#finishByMs = job.finishInMs === undefined ? Infinity : monotonicMs() + job.finishInMs;
   }
 
   get job(): ClaimedJob {
@@ -98,6 +101,11 @@ export class LeasedJob {
 
   get phase(): AttemptPhase {
     return this.#phase;
+  }
+
+  /** Whether the job has missed its `finishWithin` deadline. */
+  isLate(nowMs: number = monotonicMs()): boolean {
+    return nowMs >= this.#finishByMs;
   }
 
   // Members that track the renewal and loss of the job's lease.
@@ -161,15 +169,15 @@ export class LeasedJob {
   }
 
   /**
-   * False if the job has been throttled, or its lease or the start deadline of its rate limit has
+   * False if the job is throttled or late, or its lease or the start deadline of its rate limit has
    * passed. It must then return to its queue instead of starting.
    *
    * The renewal timer also expires leases, but after a handler has blocked the event loop, the next
    * job starts before any timer fires. Another worker may have finished that job by then.
    */
   mayStart(): boolean {
-    if (this.#isThrottled) return false;
     const nowMs = monotonicMs();
+    if (this.#isThrottled || this.isLate(nowMs)) return false;
     return nowMs < leaseEndMs(this) && nowMs <= (this.#startDeadlineMs ?? Infinity);
   }
 
@@ -415,6 +423,9 @@ export class LeasedJob {
     return true;
   }
 }
+
+export const MISSED_FINISH_MESSAGE =
+  "it missed its finishWithin deadline, so its work may be half done. Requeue it by id if it is still needed.";
 
 /** Whether an error now would fail the job. */
 export const isLastAttempt = ({ attempts, maxAttempts }: ClaimedJob): boolean =>

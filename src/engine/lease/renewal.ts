@@ -67,7 +67,13 @@ export const isRetryingRenewal = (leased: LeasedJob): boolean =>
 
 type LeaseAge = { readonly leased: LeasedJob; readonly elapsedFraction: number };
 
-type LifecycleMethod = "isEmpty" | "expire" | "timeOut" | "cancel" | "evictStalledJobs";
+type LifecycleMethod =
+  | "isEmpty"
+  | "expire"
+  | "timeOut"
+  | "missDeadline"
+  | "cancel"
+  | "evictStalledJobs";
 export type LeaseRenewer = ReturnType<typeof createLeaseRenewer>;
 
 /**
@@ -104,15 +110,17 @@ export function createLeaseRenewer(
     phase !== "settling" && leasedAtMs < clockJumpedAtMs;
 
   /**
-   * Enforces the job's lease deadline and timeout. Returns the fraction of the lease that has
+   * Enforces the job's lease, timeout and deadline. Returns the fraction of the lease that has
    * elapsed.
    */
   const enforceDeadlines = (leased: LeasedJob, nowMs: number): number => {
     const { leaseMs, timeoutMs } = leased.definition;
     const ageMs = nowMs - leased.leasedAtMs;
     if (ageMs >= leaseMs && needsLease(leased)) lifecycle.expire(leased, "deadline");
-    else if (leased.phase === "running" && nowMs - leased.startedAtMs >= (timeoutMs ?? Infinity))
-      lifecycle.timeOut(leased);
+    else if (leased.phase === "running") {
+      if (leased.isLate(nowMs) && needsLease(leased)) lifecycle.missDeadline(leased);
+      else if (nowMs - leased.startedAtMs >= (timeoutMs ?? Infinity)) lifecycle.timeOut(leased);
+    }
     return ageMs / leaseMs;
   };
 

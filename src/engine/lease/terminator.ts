@@ -1,7 +1,7 @@
 import { monotonicMs } from "../../base/time.js";
 import { classifyError, type Outcome } from "../attempt/outcome.js";
 import { getPendingOutcome, hasCleanups, runRemainingCleanups } from "./deferred.js";
-import type { LeasedJob } from "./leased-job.js";
+import { type LeasedJob, MISSED_FINISH_MESSAGE } from "./leased-job.js";
 
 interface TerminatorDeps {
   readonly setOutcome: (leased: LeasedJob, outcome: Outcome) => void;
@@ -28,7 +28,7 @@ const mustDelayCancelJob = (leased: LeasedJob): boolean =>
   !leased.hasLostLease &&
   monotonicMs() - leased.startedAtMs < (leased.definition.timeoutMs ?? MAX_CANCEL_WAIT_MS);
 
-/** Ends attempts whose handlers are still running: timed out, cancelled, or ignoring an abort. */
+/** Ends attempts whose handlers are still running: timed out, late, cancelled, or ignoring an abort. */
 export class AttemptTerminator {
   readonly #deps: TerminatorDeps;
   /**
@@ -49,6 +49,13 @@ export class AttemptTerminator {
   timeOut(leased: LeasedJob): void {
     const { timeoutMs } = leased.definition;
     leased.abort("ATTEMPT_TIMED_OUT", `it exceeded its timeout of ${timeoutMs} ms.`);
+    if (!this.#mustWaitForHandler(leased)) this.forceOutcome(leased);
+  }
+
+  missDeadline(leased: LeasedJob): void {
+    leased.abort("FINISH_DEADLINE_MISSED", MISSED_FINISH_MESSAGE);
+    // The follow-up must not undo the job's work while the handler is still at it.
+    if (leased.phase === "running" && leased.definition.whenFailed !== undefined) return;
     if (!this.#mustWaitForHandler(leased)) this.forceOutcome(leased);
   }
 

@@ -240,7 +240,9 @@ function withFreedOrderingKey(
  * Whether this outcome can fail the job. Even `release`, which normally returns the job to its
  * queue, fails it once no worker has been able to parse its payload for a day.
  */
-const mayFail = (outcome: Outcome): outcome is Extract<Outcome, { kind: "fail" | "release" }> =>
+export const mayFail = (
+  outcome: Outcome,
+): outcome is Extract<Outcome, { kind: "fail" | "release" }> =>
   outcome.kind === "fail" || (outcome.kind === "release" && outcome.error !== undefined);
 
 function serializeError(leased: LeasedJob, thrown: unknown, batch?: BatchRetry): SerializedError {

@@ -102,7 +102,7 @@ test("holds back an outcome, and a shutdown, until the job's output is stored", 
   await advance(0);
   stored.resolve({ kind: "cancel" });
   expect(await flushed).toEqual(["1 cancel"]);
-  expect(await lifecycle.awaitExpectedOutcomes()).toEqual([]);
+  await expect(lifecycle.awaitExpectedOutcomes()).resolves.toBeUndefined();
 });
 
 test("reports an error in expected work to its caller, while a shutdown waits for the rest", async () => {
@@ -118,7 +118,7 @@ test("reports an error in expected work to its caller, while a shutdown waits fo
   expect(onEnded).not.toHaveBeenCalled();
   slow.resolve();
   await ended;
-  expect(await lifecycle.awaitExpectedOutcomes()).toEqual([]);
+  await expect(lifecycle.awaitExpectedOutcomes()).resolves.toBeUndefined();
 });
 
 test("stops claiming while a thousand outcomes wait for their output", async () => {

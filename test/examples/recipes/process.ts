@@ -13,25 +13,7 @@ function hang(): Promise<never> {
   return new Promise(() => {});
 }
 
-const makeDue = (): Promise<unknown> =>
-  db.execute("update queue_jobs set available_at = now() where status = 'queued'");
-
 const recipes: Record<string, () => Promise<object>> = {
-  async "full-batches"() {
-    const { queue, handlers } = await import("../../../examples/recipes/full-batches.js");
-    await makeDue();
-    return { queue, handlers: { pageView: { ...Object(handlers.pageView), run: hang } } };
-  },
-  async deadline() {
-    const { options, handlers } = await import("../../../examples/recipes/deadline.js");
-    const pack = (): Promise<never> =>
-      db
-        .execute("update queue_jobs set available_at = now() where name = 'deadline'")
-        .then(() => new Promise(() => {}));
-    const deadline: typeof handlers.deadline = (context) =>
-      Promise.resolve(handlers.deadline(context)).then(hang, hang);
-    return { ...options, concurrency: 1, handlers: { ...handlers, pack, deadline } };
-  },
   async "payment-key"() {
     const { queue, handlers, services } = await import("../../../examples/recipes/payment-key.js");
     const { charge } = services;

@@ -67,6 +67,7 @@ const KINDS_WITHOUT_COMMIT: ReadonlySet<JobKind> = new Set([
   "ordered-settle",
   "contested-settle",
   "hopeless",
+  "late",
   "hanging",
   "poison",
   "leaf",

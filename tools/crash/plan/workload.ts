@@ -24,6 +24,8 @@ export type JobKind =
   | "hanging"
   /** Fails permanently by throwing `FailJob`. */
   | "hopeless"
+  /** Snoozes or runs until its `finishWithin` deadline fails it. */
+  | "late"
   | "snoozing"
   /** Sleeps inside its commit transaction. */
   | "slow-commit"
@@ -207,6 +209,7 @@ function mixedWorkload(level: CrashLevel, seed: number): PlannedJob[] {
   // Stagger the contested jobs: if all workers were delayed at once, none could reclaim a job.
   const turn = (): number => Math.round(spanMs * (0.1 + (0.6 * turnsTaken++) / turns));
   return kinds
+    .map((kind, index) => (isLate(level, kind, index) ? "late" : kind))
     .flatMap((kind, index): PlannedJob[] => {
       const job = planJob(random, level, { no: index + 1, kind, spanMs });
       if (isContested(kind)) return [{ ...job, rollsBack: false, atMs: turn() }];
@@ -330,6 +333,10 @@ const SQL_ENQUEUE_KINDS: ReadonlySet<JobKind> = new Set([
 /** The previous release's SQL function stays installed, and is called in every deploy phase. */
 const usesSqlEnqueue = ({ beside }: CrashLevel, { kind, way, no }: PlannedJob): boolean =>
   beside !== undefined && SQL_ENQUEUE_KINDS.has(kind) && way === "transaction" && no % 3 !== 0;
+
+/** Half of the `hopeless` jobs fail by a deadline instead, unless an earlier release takes part. */
+const isLate = ({ beside }: CrashLevel, kind: JobKind, index: number): boolean =>
+  beside === undefined && kind === "hopeless" && index % 2 === 0;
 
 const isContested = (kind: JobKind): boolean => kind.startsWith("contested");
 

@@ -136,6 +136,10 @@ export function createHandlers(tools: HandlerDeps) {
       return commitHandler({ ...data, payload: own });
     },
     hopeless,
+    late: withLogging(async ({ payload, signal }) => {
+      if (payload.no % 4 === 1) throw new SnoozeJob({ delay: { milliseconds: 700 } });
+      await pauseFor(3_600_000, undefined, { signal });
+    }),
     hanging: withLogging(() => new Promise(() => undefined)),
     poison: withLogging(async () => {
       process.kill(process.pid, "SIGKILL");

@@ -78,6 +78,13 @@ export function createCrashQueue({ name, leaseMs, beside }: CrashLevel) {
     "keyed-settle": defineJob({ ...defaults, idempotencyKey: key }),
     settle: defineJob({ ...defaults, result: z.object({ no: z.number() }) }),
     hopeless: defineJob({ ...defaults, whenFailed: "echo" }),
+    late: defineJob({
+      ...defaults,
+      whenFailed: "echo",
+      // Crash-point runs have no such jobs, and an earlier release lacks the option.
+      ...(beside === undefined &&
+        name !== "point" && { finishWithin: { milliseconds: leaseMs * 2 } }),
+    }),
     hanging: defineJob({
       ...defaults,
       timeout: { milliseconds: 700 },

@@ -1,6 +1,6 @@
 /**
- * Reads the finished steps of cancelled jobs. A job's definition can name another job to enqueue
- * when it is cancelled. That job gets these steps in its payload, so that it can undo them.
+ * Reads the finished steps of cancelled or failing jobs. Their follow-ups get these steps in their
+ * payloads, so that they can undo them.
  */
 
 import type { Executor } from "../../../db/executor.js";

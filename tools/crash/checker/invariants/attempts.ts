@@ -37,6 +37,7 @@ const refundsAttempt = ({ old, new: now }: AuditEntry): boolean =>
 const EXPECTED_FAILURES: Readonly<Record<string, string>> = {
   poison: "kills its process",
   hanging: "times out",
+  late: "misses its deadline",
   hopeless: "throws FailJob",
   "broken-leaf": "throws FailJob",
 };

@@ -1,6 +1,7 @@
 /**
- * Fails jobs that miss their `startWithin` deadline. Each job is checked just before its handler is
- * called, and a background task finds late jobs that are never claimed.
+ * Fails jobs that miss a deadline. `startWithin` is checked just before the handler is called, and a
+ * background task finds late jobs that are not claimed. The engine enforces `finishWithin` for
+ * leased jobs, together with their timeouts.
  */
 import { monotonicMs, sleep, withJitter } from "../../base/time.js";
 import { createBatcher } from "../../db/statements/batcher.js";
@@ -11,29 +12,44 @@ import { type Outcome, postponeUntilFixed } from "../../engine/attempt/outcome.j
 import type { ClaimedJob } from "../../engine/claim/result.js";
 import { timeClaim } from "../../engine/claim/timing.js";
 import type { WorkerContext } from "../../engine/context.js";
-import type { LeasedJob } from "../../engine/lease/leased-job.js";
+import { type LeasedJob, MISSED_FINISH_MESSAGE } from "../../engine/lease/leased-job.js";
 import type { AttemptLifecycle, RunJob } from "../../engine/lease/lifecycle.js";
 import type { HandlerBatch } from "../../engine/lease/slots.js";
 import { AttemptError } from "../../errors.js";
+import type { DeadlineColumn } from "../../row/states.js";
 import {
   claimLateJobs,
   clearDeadlines,
   LATE_JOBS_TASK_NAME,
   MAX_LATE_JOBS_PER_CLAIM,
+  type NamesWithDeadline,
   restoreDeadline,
   type StartDeadline,
 } from "./sql.js";
 
-/** Selects the job names, including former names, whose definitions set `startWithin`. */
-export const namesWithStartWithin = (jobs: JobMap, names: readonly string[]): readonly string[] =>
-  names.filter((name) => jobs[currentJobName(jobs, name)]?.startWithinMs != null);
+/** Lists the kinds of deadline that these jobs have, each with its job names and former names. */
+export function namesWithDeadlines(
+  jobs: JobMap,
+  names: readonly string[],
+): readonly NamesWithDeadline[] {
+  const having = (setting: "startWithinMs" | "finishWithinMs"): readonly string[] =>
+    names.filter((name) => jobs[currentJobName(jobs, name)]?.[setting] != null);
+  const all = [
+    ["start_by", having("startWithinMs")],
+    ["finish_by", having("finishWithinMs")],
+  ] as const;
+  return all.filter(([, found]) => found.length > 0);
+}
 
 const MISSED_DEADLINE_MESSAGE =
   "it missed its startWithin deadline, so it was not run. Requeue it by id if it is still needed. If this repeats, look for a paused queue or a backlog.";
 
-function failAsLate({ id: jobId, name: jobName, attempts: attempt }: ClaimedJob): Outcome {
-  const details = { jobId, jobName, attempt };
-  const error = new AttemptError("START_DEADLINE_MISSED", details, MISSED_DEADLINE_MESSAGE);
+function failAsLate({ id, name, attempts }: ClaimedJob, deadline: DeadlineColumn): Outcome {
+  const details = { jobId: id, jobName: name, attempt: attempts };
+  const error =
+    deadline === "start_by"
+      ? new AttemptError("START_DEADLINE_MISSED", details, MISSED_DEADLINE_MESSAGE)
+      : new AttemptError("FINISH_DEADLINE_MISSED", details, MISSED_FINISH_MESSAGE);
   return { kind: "fail", error };
 }
 
@@ -115,7 +131,7 @@ async function checkDeadlines(
   for (const error of errors) context.reportError("check deadlines", error);
   for (const [index, leased] of jobs.entries()) {
     const deadline = deadlines[index];
-    if (deadline?.hasPassed) rejected.set(leased, failAsLate(leased.job));
+    if (deadline?.hasPassed) rejected.set(leased, failAsLate(leased.job, "start_by"));
     else if (!rejected.has(leased) && !mayStillStart(leased))
       rejected.set(leased, restoreDeadlineAndRelease(context, leased, deadline));
   }
@@ -147,28 +163,32 @@ async function restoreDeadlineAndRelease(
 const BACKPRESSURE_DELAY_MS = 50;
 
 /**
- * Adds the background task that fails late jobs, if the worker serves any job with `startWithin`.
+ * Adds the background task that fails late jobs, if the worker serves any job with a deadline.
  * The task runs at every poll interval and needs no handler slot.
  */
 export function addLateJobsTask(context: WorkerContext, lifecycle: AttemptLifecycle): void {
   const { connectionFor, tables, settings, tasks } = context;
-  const names = namesWithStartWithin(context.jobs, context.names);
-  if (names.length === 0) return;
+  const deadlines = namesWithDeadlines(context.jobs, context.names);
+  if (deadlines.length === 0) return;
+
+  const failLateJobs = async (deadline: NamesWithDeadline): Promise<void> => {
+    const sentAtMs = monotonicMs();
+    const response = claimLateJobs(connectionFor("background"), tables, settings.queues, deadline);
+    const late = await timeClaim(context.emitClaimTiming, "claim_late", response);
+    for (const job of late) lifecycle.settleWithoutRun(job, sentAtMs, failAsLate(job, deadline[0]));
+    if (late.length === MAX_LATE_JOBS_PER_CLAIM) task.request();
+  };
 
   const task = tasks.add({
     name: LATE_JOBS_TASK_NAME,
     pollsForWork: true,
     isBusyUntilFirstRun: true,
     async run() {
-      while (!tasks.isStopping() && lifecycle.outcomes.isFull()) await sleep(BACKPRESSURE_DELAY_MS);
-      if (tasks.isStopping()) return Infinity;
-      const sentAtMs = monotonicMs();
-      const response = claimLateJobs(connectionFor("background"), tables, settings.queues, names);
-      const failed = timeClaim(context.emitClaimTiming, "claim_late", response).then((late) => {
-        for (const job of late) lifecycle.settleWithoutRun(job, sentAtMs, failAsLate(job));
-        if (late.length === MAX_LATE_JOBS_PER_CLAIM) task.request();
-      });
-      await lifecycle.expectOutcomes(failed);
+      for (const deadline of deadlines) {
+        while (!tasks.isStopping() && lifecycle.isBackedUp()) await sleep(BACKPRESSURE_DELAY_MS);
+        if (tasks.isStopping()) return Infinity;
+        await lifecycle.expectOutcomes(failLateJobs(deadline));
+      }
       return withJitter(settings.pollIntervalMs);
     },
   });

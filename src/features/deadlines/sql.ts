@@ -1,16 +1,16 @@
 /**
- * Statements for `startWithin`, the deadline by which a job must start.
+ * Statements for the deadlines `startWithin` and `finishWithin`.
  *
  * Invariant: `start_by` stores the deadline until the handler is first called. A claim does not
  * clear it, since a claimed job may still wait for a slot, be released, or lose its worker. The
  * worker clears it just before the call, unless it has passed on the database clock. So later
- * attempts have no deadline.
+ * attempts have no such deadline. `finish_by` stays until the job is requeued.
  */
 
 import type { Executor } from "../../db/executor.js";
 import { type BatchResults, ROW_LOCKED } from "../../db/statements/batcher.js";
 import { parseTaggedRows } from "../../db/statements/compose.js";
-import { pgTextArray, statement } from "../../db/statements/statement.js";
+import { pgTextArray, statement, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { type ClaimedJob, claimedRowSql, readClaimedJobs } from "../../engine/claim/result.js";
 import type { NextDueFragment } from "../../engine/next-due.js";
@@ -22,14 +22,19 @@ import {
   FENCE,
   fenceValues,
 } from "../../row/fence.js";
-import { hasLiveLease, hasStatus, hasUnvalidatedPayload, isUnfinished } from "../../row/states.js";
+import {
+  type DeadlineColumn,
+  hasLiveLease,
+  hasStatus,
+  hasUnvalidatedPayload,
+  isUnfinished,
+} from "../../row/states.js";
 import { setDueAt, setLeasedToFailJob } from "../../row/transitions.js";
 
-/**
- * SQL condition: the job has missed its start deadline. Jobs enqueued through the SQL function are
- * exempt. That function can postpone a job by debouncing, but cannot extend its deadline.
- */
-const MISSED_DEADLINE_SQL = `(start_by <= statement_timestamp() and (${hasUnvalidatedPayload()}) is not true)`;
+/** SQL condition: the job has missed this deadline. Unlike `validDeadlineSql`, it can use an index. */
+const isLateSql = (column: DeadlineColumn): string =>
+  `(${column} <= statement_timestamp() and (${hasUnvalidatedPayload()}) is not true)`;
+const MISSED_DEADLINE_SQL = isLateSql("start_by");
 
 /** The deadline of a job that was about to start. */
 export interface StartDeadline {
@@ -98,50 +103,51 @@ export async function restoreDeadline(
  * Selects the unfinished, unleased jobs that this worker serves, ordered by deadline. Includes jobs
  * that are paused, blocked or held back by a limit.
  */
-const waitingJobsSql = (columns: string, condition: string): string => `
+const waitingJobsSql = (deadline: DeadlineColumn, columns: string, condition: string): string => `
   select ${columns} from {jobs}
   where ${condition} and ${isUnfinished()} and (${hasLiveLease()}) is not true
-    and (queue = any($queues::text::text[]) and name = any($expiring_names::text::text[])) is true
-  order by start_by`;
+    and (queue = any($queues::text::text[]) and name = any($${deadline}_names::text::text[])) is true
+  order by ${deadline}`;
 
 /** Maximum late jobs claimed per statement, since each row includes its payload. */
 export const MAX_LATE_JOBS_PER_CLAIM = 50;
 
-// Leases jobs that missed their start deadline, so that the worker can fail them. `attempts` is
+// Leases jobs that missed a deadline, so that the worker can fail them. `attempts` is
 // raised to at least 1, as if the job had been claimed normally.
-const LEASE_LATE_JOBS = statement(
-  "lease_late_jobs",
-  `update {jobs} as job
+const LEASE_LATE_JOBS = statementByShape(
+  (deadline: DeadlineColumn) => `lease_jobs_past_${deadline}`,
+  (deadline) => `update {jobs} as job
   set ${setLeasedToFailJob("statement_timestamp() + interval '30 seconds'")}, attempts = greatest(attempts, 1),
     -- A claimed job needs a finite due time, but this one may have been postponed to infinity.
     ${setDueAt("least(available_at, statement_timestamp())")}
-  where id = any(array(${waitingJobsSql("id", MISSED_DEADLINE_SQL)} limit ${MAX_LATE_JOBS_PER_CLAIM} for no key update skip locked))
+  where id = any(array(${waitingJobsSql(deadline, "id", isLateSql(deadline))} limit ${MAX_LATE_JOBS_PER_CLAIM} for no key update skip locked))
   returning ${claimedRowSql("null::jsonb")}, ${epochMicrosSql("started_at")}::text as claimed_us`,
+  "lease_late_jobs",
 );
 
-/** Claims jobs that missed their start deadline, so that the worker can settle them as failed. */
+/** A kind of deadline, and the served job names that have it. */
+export type NamesWithDeadline = readonly [deadline: DeadlineColumn, names: readonly string[]];
+
+/** Claims jobs that missed a deadline, so that the worker can settle them as failed. */
 export async function claimLateJobs(
   executor: Executor,
   tables: TableNames,
   queues: readonly string[],
-  names: readonly string[],
+  [deadline, names]: NamesWithDeadline,
 ): Promise<readonly ClaimedJob[]> {
-  const values = { queues: pgTextArray(queues), expiring_names: pgTextArray(names) };
-  const rows = await executor.run(LEASE_LATE_JOBS(tables, values));
+  const values = { queues: pgTextArray(queues), [`${deadline}_names`]: pgTextArray(names) };
+  const rows = await executor.run(LEASE_LATE_JOBS(tables, deadline, values));
   return readClaimedJobs(parseTaggedRows(rows), Number(rows[0]?.["claimed_us"]));
 }
 
 export const LATE_JOBS_TASK_NAME = "fail late jobs";
 
-/** Reports whether any job has missed its start deadline, and when the next deadline is. */
-export const nextStartDeadlineSql = (names: readonly string[]): NextDueFragment =>
-  names.length === 0
-    ? {}
-    : {
-        task: {
-          name: LATE_JOBS_TASK_NAME,
-          hasWork: `(${waitingJobsSql("id", MISSED_DEADLINE_SQL)} limit 1) is not null`,
-          nextWorkAt: `(${waitingJobsSql("start_by", "start_by > statement_timestamp()")} limit 1)`,
-        },
-        values: { expiring_names: pgTextArray(names) },
-      };
+/** Reports whether any job has missed this kind of deadline, and when the next one is. */
+export const nextDeadlineSql = ([deadline, names]: NamesWithDeadline): NextDueFragment => ({
+  task: {
+    name: LATE_JOBS_TASK_NAME,
+    hasWork: `(${waitingJobsSql(deadline, "id", isLateSql(deadline))} limit 1) is not null`,
+    nextWorkAt: `(${waitingJobsSql(deadline, deadline, `${deadline} > statement_timestamp()`)} limit 1)`,
+  },
+  values: { [`${deadline}_names`]: pgTextArray(names) },
+});
