@@ -240,6 +240,11 @@ export const timing = {
    */
   slowCursorScanMs: 10,
   /**
+   * If a full scan takes this long on the server, the next one is treated as slow: other claims do
+   * not wait for it.
+   */
+  slowScanMs: 25,
+  /**
    * To save a round trip, one statement can finish a job and claim the next job with the same
    * ordering key. A finished job waits at most this long for such a statement. If the statement
    * itself takes longer than this, the worker suspends the optimization for a while.

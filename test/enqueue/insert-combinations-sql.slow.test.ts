@@ -32,6 +32,7 @@ const PLAIN_JOB: NewJob = {
   keepKeyMs: null,
   matchesAnyInput: false,
   startWithinMs: null,
+  finishWithinMs: null,
   tags: null,
   payload: "1",
   input: null,

@@ -23,6 +23,7 @@ const job = (idempotencyKey: string, orderingKey: string | null = null): NewJob 
   keepKeyMs: null,
   matchesAnyInput: false,
   startWithinMs: null,
+  finishWithinMs: null,
   tags: null,
   payload: "1",
   input: null,

@@ -129,6 +129,7 @@ export const PLAIN_JOB: NewJob = {
   keepKeyMs: null,
   matchesAnyInput: false,
   startWithinMs: null,
+  finishWithinMs: null,
   tags: null,
   payload: "{}",
   input: null,

@@ -460,6 +460,7 @@ const buildFollowUp = (id: number): NewJob => ({
   keepKeyMs: null,
   matchesAnyInput: false,
   startWithinMs: null,
+  finishWithinMs: null,
   tags: null,
   payload: "{}",
   input: null,

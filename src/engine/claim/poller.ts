@@ -6,10 +6,9 @@
  * claim there, and every poll covers all skipped groups. The group's `ClaimStrategy` keeps its
  * timers and wake-ups, so it claims as soon as a poll finds a job.
  */
-import { withJitter } from "../../base/time.js";
+import { timing, withJitter } from "../../base/time.js";
 import { type CapacityOf, type ClaimError, type ClaimRequest, hasCapacity } from "./request.js";
 import type { ClaimResult } from "./result.js";
-import { SLOW_SCAN_THRESHOLD_MS } from "./scan-scheduler.js";
 import {
   type ClaimStrategy,
   type ClaimStrategyOptions,
@@ -116,8 +115,7 @@ export class PollGatedStrategy implements ClaimRequester {
     this.resume();
     if (result.isFull || result.needsAnotherClaim) this.claimsAreFindingJobs = true;
     else if (result.jobs.length === 0) this.claimsAreFindingJobs = false;
-    if (request.scan?.lookbackMs === null)
-      this.#hasSlowScans = result.tookMs >= SLOW_SCAN_THRESHOLD_MS;
+    if (request.scan?.lookbackMs === null) this.#hasSlowScans = result.tookMs >= timing.slowScanMs;
   }
 
   onError(request: ClaimRequest, error: ClaimError): void {

@@ -37,7 +37,7 @@ const JOB = {
   hasFreedKey: false,
   hasCancelFollowUp: false,
   whenFailed: null,
-  isExpired: false,
+  missedDeadline: null,
   hasIdempotencyKey: false,
   hasOrderingKey: false,
   blocksOrderingKey: false,

@@ -46,7 +46,7 @@ describe("a job without relatives", () => {
   test.for<[string, Job, string]>([
     ["a refund", REFUNDED, "a follow-up"],
     ["a cleanup", CLEANED_UP, "a follow-up"],
-    ["a missed deadline", { isExpired: true }, "its deadline"],
+    ["a missed deadline", { missedDeadline: "startWithin" }, "its deadline"],
     ["steps that followed an error", { error: { afterStep: "pay" } }, "pay"],
   ])("needs force after %s", ([, job, cause]) => {
     const plan = `gave_up: job after ${cause}`;
@@ -233,7 +233,11 @@ describe("a parent", () => {
   test.for<[string, Job, string]>([
     ["failed", {}, "resume job, restart pack, resume child"],
     ["was cancelled", CANCELLED, "resume job, restart pack, resume child"],
-    ["missed its deadline", { isExpired: true }, "resume job, restart pack, resume child"],
+    [
+      "missed its deadline",
+      { missedDeadline: "startWithin" },
+      "resume job, restart pack, resume child",
+    ],
     ["is queued", QUEUED, "resume job, restart pack"],
     ["was replaced", REPLACED, "resume job, restart pack"],
     ["was refunded", REFUNDED, "gave_up: child after a follow-up"],

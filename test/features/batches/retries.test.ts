@@ -6,12 +6,15 @@ import { z } from "zod";
 import { importRelease, PREVIOUS_VERSION } from "../../compatibility/releases.js";
 import { RUNNERS, start, useDatabase } from "../../examples/recipes/app.js";
 import { openFixture } from "../../support/fixture.js";
+import { NEVER_MS, setTiming } from "../../support/timing.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 const fixture = await openFixture();
 const { db } = fixture;
 useDatabase(fixture);
 beforeEach(() => fixture.clear());
+// A slow scan claims only a few jobs, so on a busy machine it could add a call.
+beforeEach(() => setTiming({ slowScanMs: NEVER_MS }));
 afterAll(() => fixture.close());
 
 /** With the default jitter, which would scatter a batch. */

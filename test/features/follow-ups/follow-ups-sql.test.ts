@@ -49,6 +49,7 @@ const followUp = (overrides: Partial<NewJob> = {}): NewJob => ({
   keepKeyMs: null,
   matchesAnyInput: false,
   startWithinMs: null,
+  finishWithinMs: null,
   tags: null,
   payload: '{"id": 12345678901234567890, "text": "$1 {jobs} \\"\'"}',
   input: null,

@@ -101,6 +101,7 @@ test("enqueues the whenFailed job after the last attempt fails", async () => {
     {
       id,
       name: "charge",
+      steps: [],
       attempts: 2,
       payload: { order: "a", cents: 100 },
       error: { name: "Error", message: "no money", code: "E_CARD" },
