@@ -49,6 +49,7 @@ const PLAIN_ROW = {
   is_in_line: null,
   due_in_hours: 0,
   start_within_hours: null,
+  finish_within_hours: null,
   tags: null,
   is_new_payload: true,
 };
@@ -125,6 +126,16 @@ const CASES: Readonly<Record<string, Case>> = {
     row: { ...LIMITED_ROW, ...DEBOUNCED_ROW, ordering_key: "g", is_in_line: false },
   },
   expiring: { definition: { startWithin }, sql: "", row: { start_within_hours: 2 } },
+  expiringWhole: {
+    definition: { finishWithin: { hours: 3 } },
+    sql: "",
+    row: { finish_within_hours: 3 },
+  },
+  debounceAgainExpiringWhole: {
+    definition: { orderingKey: () => "whole", debounce, finishWithin: { hours: 3 } },
+    sql: "",
+    row: { ...DEBOUNCED_ROW, ordering_key: "whole", finish_within_hours: 3 },
+  },
   debounceAgainExpiring: {
     definition: { orderingKey: () => "h", debounce, startWithin },
     sql: "",
@@ -188,6 +199,7 @@ const readRows = (name: string) =>
        keep_key_ms::int, sequence_number::int, fair_key, available_at <= line_checked_at as is_in_line,
        round(extract(epoch from available_at - now()) / 3600)::int as due_in_hours,
        round(extract(epoch from start_by - available_at) / 3600)::int as start_within_hours,
+       round(extract(epoch from finish_by - available_at) / 3600)::int as finish_within_hours,
        tags, payload <> '{"at": "old"}' as is_new_payload
      from queue_jobs where name = $1 order by id`,
     [name],

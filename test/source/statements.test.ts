@@ -222,7 +222,10 @@ test("the due check of an app that uses every feature matches its snapshot", asy
     limits: [{ queue: "default", running: 1, starts: 1, perMs: 1 }],
     usesKeyHoldOrSequence: true,
     hasMessages: true,
-    namesWithDeadline: ["note"],
+    namesWithDeadline: [
+      ["start_by", ["note"]],
+      ["finish_by", ["note"]],
+    ],
     cancelsRunningNames: { note: "note" },
     schedules: { nightly: { cron: "0 3 * * *" } },
     userScheduleJobs: ["note"],

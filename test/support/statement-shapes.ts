@@ -77,6 +77,7 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   LIST_NAMED_JOBS: BOOLEANS,
   LIST_READY_WAITS: BOOLEANS,
   SEARCH_KEYS: [idempotencyIndex("processedKeys"), ORDERING_INDEXES[0]],
+  LEASE_LATE_JOBS: ["start_by", "finish_by"],
   FIND_LATEST_RUNS: ["schedules", "userSchedules"],
   FIND_RECORDS_BY_ID: ["processedKeys", "journal"],
   LOOK_AT_JOBS: BOOLEANS.map((reads) => ({
@@ -151,7 +152,7 @@ const JOBS: readonly NewJob[] = [
   { ...PLAIN_JOB, orderingKey: "a" },
   { ...PLAIN_JOB, orderingKey: "a", holdsKey: true },
   { ...PLAIN_JOB, ...OPTIONAL_COLUMNS },
-  { ...PLAIN_JOB, startWithinMs: 1 },
+  { ...PLAIN_JOB, startWithinMs: 1, finishWithinMs: 1 },
   { ...KEYED_JOB, keepKeyMs: 0 },
   { ...KEYED_JOB, matchesAnyInput: true },
   DEBOUNCED_JOB,

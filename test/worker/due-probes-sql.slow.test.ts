@@ -35,7 +35,10 @@ const FULL_APP: NextDueOptions = {
   limits: [{ queue: "a", running: 1, starts: 1, perMs: 600_000 }],
   usesKeyHoldOrSequence: true,
   hasMessages: true,
-  namesWithDeadline: ["x"],
+  namesWithDeadline: [
+    ["start_by", ["x"]],
+    ["finish_by", ["x"]],
+  ],
   cancelsRunningNames: { x: "x" },
   schedules: { hourly: { cron: "0 * * * *" } },
 };

@@ -142,7 +142,8 @@ claimed as (
     or trace_context is not null
     or parent_id is not null
     or last_error is not null
-    or start_by is not null then '{' || concat_ws(
+    or start_by is not null
+    or finish_by is not null then '{' || concat_ws(
       ',',
       case
       when idempotency_key is not null then '"idempotencyKey":' || to_json(idempotency_key)::text end,
@@ -182,9 +183,20 @@ claimed as (
       case
       when last_error is not null then '"hasErrored":' || to_json(true)::text end,
       case
+      when last_error is not null then '"batchRetry":' || to_json(error_history -> -1 -> 'batch')::text end,
+      case
       when last_error is not null then '"firstUnreadableAt":' || to_json(jsonb_path_query_first(error_history, '$[*] ? (@.dueAt > 0).at'))::text end,
       case
-      when start_by is not null then '"hasDeadline":' || to_json(true)::text end
+      when start_by is not null then '"hasDeadline":' || to_json(true)::text end,
+      case
+      when finish_by is not null then '"finishInMs":' || to_json(
+        case
+        when isfinite(finish_by) then date_part(
+          'epoch',
+          case
+          when (payload_version = 0 and trace_context is null) is not true then finish_by end - statement_timestamp()
+        ) * 1000::float8 end
+      )::text end
     ) || '}' end
   ) as tagged_row
 ),

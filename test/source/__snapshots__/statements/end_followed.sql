@@ -108,7 +108,10 @@ item as (
     (job ->> 'idempotencyKey')::text as idempotency_key,
     job -> 'traceContext' as trace_context,
     job -> 'input' as input,
-    statement_timestamp() + (job ->> 'delayMs')::float8 * interval '1 millisecond' as due_at,
+    coalesce(
+      (job ->> 'runAt')::text::timestamptz,
+      statement_timestamp() + (job ->> 'delayMs')::float8 * interval '1 millisecond'
+    ) as due_at,
     (job ->> 'maxDelayMs')::float8 * interval '1 millisecond' as max_delay
     from (
       select id as place, (select $follow_ups::text::jsonb) -> id::text as job

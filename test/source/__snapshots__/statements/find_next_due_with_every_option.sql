@@ -458,8 +458,18 @@ union all (
           where start_by > statement_timestamp()
           and finished_at is null
           and (lease_until > statement_timestamp()) is not true
-          and (queue = any($queues::text::text[]) and name = any($expiring_names::text::text[])) is true
+          and (queue = any($queues::text::text[]) and name = any($start_by_names::text::text[])) is true
           order by start_by
+          limit 1
+        ),
+        (
+          select finish_by
+          from {jobs}
+          where finish_by > statement_timestamp()
+          and finished_at is null
+          and (lease_until > statement_timestamp()) is not true
+          and (queue = any($queues::text::text[]) and name = any($finish_by_names::text::text[])) is true
+          order by finish_by
           limit 1
         )
       )
@@ -660,8 +670,19 @@ union all (
           where (start_by <= statement_timestamp() and (payload_version = 0 and trace_context is null) is not true)
           and finished_at is null
           and (lease_until > statement_timestamp()) is not true
-          and (queue = any($queues::text::text[]) and name = any($expiring_names::text::text[])) is true
+          and (queue = any($queues::text::text[]) and name = any($start_by_names::text::text[])) is true
           order by start_by
+          limit 1
+        ) is not null then 'fail late jobs' end,
+        case
+        when (
+          select id
+          from {jobs}
+          where (finish_by <= statement_timestamp() and (payload_version = 0 and trace_context is null) is not true)
+          and finished_at is null
+          and (lease_until > statement_timestamp()) is not true
+          and (queue = any($queues::text::text[]) and name = any($finish_by_names::text::text[])) is true
+          order by finish_by
           limit 1
         ) is not null then 'fail late jobs' end,
         case

@@ -167,7 +167,7 @@ requeued as (
   set status = 'queued',
   outcome = null,
   finished_at = null,
-  (available_at, unshifted_at, waits_for, start_by) = (
+  (available_at, unshifted_at, waits_for, start_by, finish_by) = (
     select coalesce(kept_at, statement_timestamp()),
     case
     when kept_at >= '2110-01-01 00:00+00'
@@ -175,7 +175,9 @@ requeued as (
     case
     when kept_at is not null then waits_for end,
     case
-    when kept_at is not null then start_by end
+    when kept_at is not null then start_by end,
+    case
+    when kept_at is not null then finish_by end
     from (
       select case
       when ($keep_time::boolean or id not in (select root from applicable))

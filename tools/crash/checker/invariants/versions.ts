@@ -124,7 +124,7 @@ export function checkStateTransitions(ledger: Ledger, histories: Histories): Inv
   // A requeued job regains its position in its ordering key, which blocks the current head.
   const isBlockedByRequeue = (entry: AuditEntry): boolean =>
     isBlocking(entry) && requeues.has(entry.xid);
-  for (const { jobId, audit } of histories.values()) {
+  for (const { jobId, kind, audit } of histories.values()) {
     let before: AuditedRow | null = null;
     for (const entry of audit) {
       const { op, old, new: now } = entry;
@@ -134,6 +134,7 @@ export function checkStateTransitions(ledger: Ledger, histories: Histories): Inv
           `job ${jobId}: a version between ${before?.version} and ${old?.version} is missing`) ||
           (!isLegal(entry) &&
             !isBlockedByRequeue(entry) &&
+            !(kind === "late" && isLeasedToFail(entry)) &&
             `job ${jobId}: ${describe(old)} became ${describe(now)}`),
       );
       before = now;
@@ -141,6 +142,15 @@ export function checkStateTransitions(ledger: Ledger, histories: Histories): Inv
   }
   return check.verdict();
 }
+
+/** A job that has missed its deadline is leased without a worker, and shows at least one attempt. */
+const isLeasedToFail = ({ old, new: now }: AuditEntry): boolean =>
+  old !== null &&
+  isUnfinished(old) &&
+  now?.status === "running" &&
+  now.lockedBy === null &&
+  now.version === old.version + 1 &&
+  now.attempts === Math.max(old.attempts, 1);
 
 const describe = (row: AuditedRow | null): string =>
   row === null
