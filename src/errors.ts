@@ -26,6 +26,7 @@ export type QueueErrorCode =
   | "REJECTED_IN_COMMIT"
   | "STEP_MISUSED"
   | "JOB_DELETED"
+  | "JOB_LOCKED"
   | "TEST_TIMED_OUT";
 
 /** The codes of an {@link AttemptError}. See docs/reference/errors.md for causes and remedies. */

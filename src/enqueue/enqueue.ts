@@ -18,7 +18,7 @@ import type { JobMap } from "../define/job-definition.js";
 import { toJson } from "../define/json-value.js";
 import { CONFLICTING_JOB_ID, QueueError } from "../errors.js";
 import type { BacklogGuard } from "../features/backlog/enqueue.js";
-import { BEING_CANCELLED_MESSAGE } from "../features/keep-key/sql.js";
+import { CANNOT_WAIT_MESSAGE } from "../features/keep-key/sql.js";
 import type { InsertedJob, NewJob } from "../row/insert.js";
 import { insertInDriverBatch } from "./in-driver-batch.js";
 import { type InsertCall, insertOrFindMany } from "./insert-many.js";
@@ -185,7 +185,7 @@ export const inputConflictMessage = (name: string | undefined): string =>
   `Job "${name}": its idempotency key was used with different input`;
 
 const conflictMessage = ({ name, keepKeyMs }: NewJob): string =>
-  keepKeyMs === null ? inputConflictMessage(name) : `Job "${name}": ${BEING_CANCELLED_MESSAGE}`;
+  keepKeyMs === null ? inputConflictMessage(name) : `Job "${name}": ${CANNOT_WAIT_MESSAGE}`;
 
 const isFailedOrCancelled = (status: string): boolean =>
   status === "failed" || status === "cancelled";

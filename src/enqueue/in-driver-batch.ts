@@ -3,9 +3,8 @@
 import { WAIT_FOR_STANDBY_SQL } from "../db/connections/standby.js";
 import type { Statement } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
-import { BEING_CANCELLED_MESSAGE, isBeingCancelledIfReadable } from "../features/keep-key/sql.js";
+import { CANNOT_WAIT_MESSAGE } from "../features/keep-key/sql.js";
 import type { NewJob, UsedOptions } from "../row/insert.js";
-import { hasStatus } from "../row/states.js";
 import { enqueueBatchCtes, enqueueBatchStatement, NOTIFY_WRITTEN_JOBS_SQL } from "./insert-many.js";
 import {
   canUseSingleInsert,
@@ -38,25 +37,15 @@ const insertedIdSql = (column: string): string =>
  * Inserts one job with the multi-row statement, which `debounce` and `keepKey` require. The WHERE
  * clause is always true, and is there for its side effects.
  */
-const multiRowInsertSql = (shape: UsedOptions, isConflict: string): string => `
+const multiRowInsertSql = (shape: UsedOptions): string => `
 with ${enqueueBatchCtes(shape)}
 select case
-    when ${isConflict} then ${raiseErrorSql(`IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED_MESSAGE}`, "place")}
+    when is_conflict then ${raiseErrorSql(`IDEMPOTENCY_CONFLICT, ${CANNOT_WAIT_MESSAGE}`, "place")}
     else coalesce(known_id::text, (select id::text from written), ${raiseContendedSql("place")})
   end as id, known_id is null as created
 from item where ${NOTIFY_WRITTEN_JOBS_SQL} >= 0 and case when known_status is null then true else ${WAIT_FOR_STANDBY_SQL} end`;
 
-const MULTI_ROW_INSERT = enqueueBatchStatement(
-  (shape) => multiRowInsertSql(shape, "is_conflict"),
-  "job_of_driver_batch",
-);
-
-const IS_CANCELLING_SQL = `case when ${hasStatus("running", "known_")} then ${isBeingCancelledIfReadable("known_id")} end`;
-
-const WHILE_OPEN_INSERT = enqueueBatchStatement(
-  (shape) => multiRowInsertSql(shape, IS_CANCELLING_SQL),
-  "open_job_of_driver_batch",
-);
+const MULTI_ROW_INSERT = enqueueBatchStatement(multiRowInsertSql, "job_of_driver_batch");
 
 const INSERT_SINGLE_JOB = singleInsertStatement(
   (shape, wakeMode) =>
@@ -80,6 +69,4 @@ const INSERT_SINGLE_JOB = singleInsertStatement(
  * already exists or a debounced job was replaced.
  */
 export const insertInDriverBatch = (tables: TableNames, job: NewJob): Statement =>
-  canUseSingleInsert(job)
-    ? INSERT_SINGLE_JOB(tables, job, "now")
-    : (job.keepKeyMs === 0 ? WHILE_OPEN_INSERT : MULTI_ROW_INSERT)(tables, [job]);
+  canUseSingleInsert(job) ? INSERT_SINGLE_JOB(tables, job, "now") : MULTI_ROW_INSERT(tables, [job]);

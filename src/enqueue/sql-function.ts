@@ -10,13 +10,7 @@ import {
   recordDebouncedIdsSql,
   replaceJobsCte,
 } from "../features/debounce/sql.js";
-import {
-  BEING_CANCELLED_MESSAGE,
-  isBeingCancelled,
-  MAY_READ_CANCELLATION_SQL,
-  markExpiredKeysSql,
-  RELEASE_EXPIRED_KEYS,
-} from "../features/keep-key/sql.js";
+import { CANNOT_WAIT_MESSAGE, freeKeysSql, markFreedKeysSql } from "../features/keep-key/sql.js";
 import { initialBlockedFlagSql, runnableJobOfKeySql } from "../row/heads.js";
 import {
   type ColumnValues,
@@ -197,12 +191,15 @@ const RAISE_IF_INPUT_DIFFERS = `
         format('drizzle-queue: IDEMPOTENCY_CONFLICT, the idempotency key belongs to another input, that of job %s. Use another key only for different work', found_id);
     end if;`;
 
-const RAISE_IF_BEING_CANCELLED = `
-    if found_id is not null and new_keep_ms = 0 and ${MAY_READ_CANCELLATION_SQL} then
-      if ${isBeingCancelled("found_id")} then
-        raise unique_violation using message = 'drizzle-queue: IDEMPOTENCY_CONFLICT, ${BEING_CANCELLED_MESSAGE}';
-      end if;
-    end if;`;
+/** Frees the idempotency key if `keepKey` allows it. A restart may set the `ordering_key` argument. */
+const FREE_KEY_SQL = `
+  with added as (${markFreedKeysSql("select $name as name, $queue as queue, $idempotency_key as idempotency_key, $ordering_key as ordering_key, new_keep_ms as keep_key_ms", ["ordered", "restarting"])}
+  ),${freeKeysSql(true).ctes}
+  select concat(${freeKeysSql(true).barrier}), cannot_wait, coalesce(ordering_key, restart_key)
+  into freed, is_conflict, $ordering_key from added;
+  if is_conflict then
+    raise unique_violation using message = 'drizzle-queue: IDEMPOTENCY_CONFLICT, ${CANNOT_WAIT_MESSAGE}';
+  end if;`;
 
 const SUPPORTED_OPTIONS: UsedOptions = ["ordered", "keyed", "ruled", "perKey", "limited", "far"];
 
@@ -269,7 +266,8 @@ const ENQUEUE_UNIQUE_FUNCTION: SqlFunction = {
   keep_key interval default '0'`,
   variables: `${ENQUEUE_FUNCTION.variables}
   new_keep_ms bigint;
-  freed text;`,
+  freed text;
+  is_conflict boolean;`,
   checks: [
     ...ENQUEUE_FUNCTION.checks,
     assertSql("$keep_key between '0' and '10 years'", "keep_key must be from 0 to ten years"),
@@ -279,10 +277,7 @@ const ENQUEUE_UNIQUE_FUNCTION: SqlFunction = {
     ),
   ],
   loopBody: `
-  new_keep_ms := ceil(date_part('epoch', $keep_key) * 1000::float8);
-  with added as (${markExpiredKeysSql("select $name as name, $idempotency_key as idempotency_key, new_keep_ms as keep_key_ms")}
-  ),${RELEASE_EXPIRED_KEYS.ctes}
-  select concat(${RELEASE_EXPIRED_KEYS.barrier}) into freed;${findOrInsertSql(RAISE_IF_BEING_CANCELLED, [...SUPPORTED_OPTIONS, "freeing"])}`,
+  new_keep_ms := ceil(date_part('epoch', $keep_key) * 1000::float8);${FREE_KEY_SQL}${findOrInsertSql("", [...SUPPORTED_OPTIONS, "freeing"])}`,
 };
 
 /** Replaces the waiting debounced job with the same name and ordering key, if there is one. */

@@ -29,6 +29,17 @@ const LOCKED_KEY_COUNT_SQL = `coalesce(nullif(current_setting(${KEY_LOCK_COUNT_S
  */
 export const JOB_REPLACED_NOTICE = "outdated";
 
+/**
+ * The ordering key that makes a `keepKey: "while open"` job wait for the cancelled job whose
+ * idempotency key it took (ADR 0054). It begins with that key, which has the tenant's prefix.
+ */
+export const toRestartKey = (idempotencyKey: string, name: string): string =>
+  `${idempotencyKey} (restart of ${name})`;
+
+/** SQL for {@link toRestartKey}. `job` is a table's alias with its dot, or empty. */
+export const restartKeySql = (job: string): string =>
+  `(${job}idempotency_key || ${toRestartKey("'", `' || ${job}name || '`)}')`;
+
 /** Whether the transaction uses a single snapshot, and so may not see recent commits. */
 export const USES_TRANSACTION_SNAPSHOT =
   "current_setting('transaction_isolation') in ('repeatable read', 'serializable')";

@@ -42,13 +42,15 @@ test("findJob, runNow, cancel and requeue accept a job name and idempotency key"
 
 test("an unawaited cancel by key has no effect after its transaction rolls back", async () => {
   const id = await enqueue(1);
-  let answer: Promise<string> | undefined;
+  let answer: Promise<unknown> | undefined;
   const rolledBack = db.transaction(async (tx) => {
-    answer = admin.cancel(tx, { name: "pay", idempotencyKey: [account, 1] });
+    answer = admin
+      .cancel(tx, { name: "pay", idempotencyKey: [account, 1] })
+      .catch((error: unknown) => error);
     tx.rollback();
   });
   await expect(rolledBack).rejects.toThrow("Rollback");
-  expect(await answer).toBe("busy");
+  expect(await answer).toMatchObject({ code: "NOT_A_TRANSACTION" });
   expect(await fixture.job(id)).toMatchObject({ status: "queued" });
 });
 

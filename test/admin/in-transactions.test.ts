@@ -39,13 +39,13 @@ describe("cancelling a locked job inside a transaction", () => {
     // Not awaited: the first statement finds the row locked, and the retry comes after the
     // rollback.
     const failing = db.transaction(async (tx) => {
-      cancelling = admin.cancel(tx, id);
+      cancelling = admin.cancel(tx, id).catch((error: unknown) => error);
       throw new Error("no luck");
     });
     await expect(failing).rejects.toThrow("no luck");
     await client.query("rollback");
     client.release();
-    expect(await cancelling).toBe("busy");
+    expect(await cancelling).toMatchObject({ code: "NOT_A_TRANSACTION" });
     expect(await fixture.job(id)).toMatchObject({ status: "queued" });
     await single.end();
   });

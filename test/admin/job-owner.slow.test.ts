@@ -203,7 +203,8 @@ test("every tenant reads a shared job by its key, and none changes it", async ()
     const key = { name: "shared", idempotencyKey: "k", tenant } as const;
     expect(await admin.findJob(db, key)).toBeDefined();
     expect((await admin.listJournal(db, key)).entries).toHaveLength(1);
-    for (const change of ["cancel", "requeue", "deleteJob"] as const)
+    expect(await admin.cancel(db, key)).toBe("missing");
+    for (const change of ["requeue", "deleteJob"] as const)
       expect(await admin[change](db, key)).toBe("missing");
   }
 });

@@ -127,7 +127,7 @@ test("extra grants let the enqueue-only role use keepKey and cancelsRunning", as
   const answer = defineJob({ payload, orderingKey: () => "index", debounce });
   const queue = createQueue({ jobs: defineJobs({ sync, answer }) });
   await expect(queue.enqueueNow(db, "sync", { n: 1 })).rejects.toThrow("freed_key");
-  await grantWeb("debounce", "keepKey");
+  await grantWeb("debounce", "keepKey", "restart");
   expect(await queue.enqueueNow(db, "sync", { n: 1 })).toMatchObject({ created: true });
   expect(await queue.enqueueNow(db, "answer", { n: 1 })).toMatchObject({ created: true });
 });

@@ -28,6 +28,7 @@ export const NARROW_GRANTS = {
     "select (keep_key_ms), update (idempotency_key, freed_key) on queue_jobs",
     "select (id, processed_at), update (idempotency_key, expires_at) on queue_processed_keys",
   ],
+  restart: ["select (cancel_requested_at), update (ordering_key) on queue_jobs"],
   send: ["insert, select (id) on queue_messages"],
   sendOnce: ["select (name, idempotency_key, input_hash) on queue_messages"],
   wait: [

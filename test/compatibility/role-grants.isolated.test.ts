@@ -308,7 +308,7 @@ describe("a role with narrow grants for tenants, keys and output", () => {
   ];
   const keepsKeys = [
     ...WEB_GRANTS,
-    "select (keep_key_ms), update (idempotency_key, freed_key) on queue_jobs",
+    "select (keep_key_ms, cancel_requested_at), update (idempotency_key, freed_key, ordering_key) on queue_jobs",
     "select (id, processed_at), update (idempotency_key, expires_at) on queue_processed_keys",
   ];
 

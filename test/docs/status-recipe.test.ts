@@ -28,7 +28,7 @@ beforeAll(async () => {
   await fixture.rows(`create table documents (
     id text primary key, job_id bigint unique, html text
   )`);
-  const library = { createQueue, defineJob, createAdmin, defineHandlers };
+  const library = { createQueue, defineJob, defineHandlers };
   recipe = evaluateDocsBlock(
     "docs/guide/recipes.md",
     "// documents.ts",
@@ -76,7 +76,7 @@ test("a row follows its job through retries, a failure, a requeue and pruning", 
   expect(await read()).toMatchObject({ status: null, html: "while running" });
 });
 
-test("a requeued job changes nothing once its row has a newer job", async () => {
+test("a job is not requeued once its row has a newer job", async () => {
   const old = await recipe.start("a");
   await admin().cancel(fixture.db, old);
   expect(await read()).toMatchObject({ status: "cancelled" });
@@ -84,7 +84,7 @@ test("a requeued job changes nothing once its row has a newer job", async () => 
   await drain();
   convertToHtml.mockResolvedValue("outdated");
   await admin().requeue(fixture.db, old);
-  expect((await drain()).done).toMatchObject([{ id: old }]);
+  expect((await drain()).done).toEqual([]);
   expect(await read()).toMatchObject({ status: "done", html: "<p>" });
 });
 

@@ -322,7 +322,7 @@ describe("the message of a conflict", () => {
     async (app) => {
       await app.enqueueNow(db, "open", FIRST);
       await fixture.rows(
-        "update queue_jobs set status = 'running', locked_by = 'w', lease_until = 'infinity', cancel_requested_at = now()",
+        "update queue_jobs set status = 'running', locked_by = 'w', lease_until = 'infinity', cancel_requested_at = now(), queue = 'other'",
       );
       return call(app);
     };
@@ -340,7 +340,7 @@ describe("the message of a conflict", () => {
     ],
     ["the SQL function", queue, enqueueBySql],
     [
-      "a job that is being cancelled",
+      "a job that is being cancelled in another queue",
       queue,
       whileCancelling((app) => app.enqueueNow(db, "open", FIRST)),
     ],

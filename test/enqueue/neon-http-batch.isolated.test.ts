@@ -26,6 +26,7 @@ const queue = createQueue({
   limits: { limited: { perKey: { running: 1 } } },
 });
 const admin = createAdmin({ queue });
+const schedules = { tick: { job: "plain", payload: { n: 1 }, cron: "0 8 * * *" } } as const;
 const notes = pgTable("notes", { text: text().notNull() });
 
 describe.each(NEON_HTTP_FIXTURES)("enqueuing over HTTP on %s", (driverFixture) => {
@@ -129,6 +130,15 @@ describe.each(NEON_HTTP_FIXTURES)("enqueuing over HTTP on %s", (driverFixture) =
     ["createWorker", () => createWorker({ queue, db, handlers })],
     ["createDrain", () => createDrain({ queue, db, handlers, maxDuration: { minutes: 1 } }).now()],
     ["createScheduler", () => createScheduler({ queue, db, userSchedules: true })],
+    ["cancel with children", () => admin.cancel(db, 1, { withChildren: true })],
+    ["runSchedule", () => admin.runSchedule(db as never, "tick", { schedules })],
+    [
+      "runUserSchedule",
+      async () => {
+        await queue.schedule(db, "plain", { n: 1 }, { key: "a", cron: "0 8 * * *" });
+        return admin.runUserSchedule(db as never, { name: "plain", key: "a" });
+      },
+    ],
   ])("%s names the driver that it needs", async (_, call) => {
     await expect(async () => call()).rejects.toThrow('"drizzle-orm/neon-serverless"');
   });

@@ -13,19 +13,26 @@ function generatePayload({ ledger }: App, { next }: RefGenerator, product: strin
   return { ref, product, version };
 }
 
-/** A double click on "Sync now". */
-export async function refresh(app: App, generator: RefGenerator): Promise<void> {
-  const { db, queue, ledger } = app;
+/** A double click on "Sync now". With `restarts`, the user has just pressed "Stop". */
+export async function refresh(app: App, generator: RefGenerator, restarts: boolean): Promise<void> {
+  const { db, queue, admin, ledger } = app;
+  const last = restarts ? ledger.enqueued.findLast(({ name }) => name === "refresh") : undefined;
+  if (last !== undefined) {
+    ledger.cancelledOrSkipped.add(last.id);
+    ledger.postponed.delete(last.id);
+    ledger.note(`stop refresh ${last.id}: ${await admin.cancel(db, last.id)}`);
+  }
   const click = async () => {
     const payload = generatePayload(app, generator, "stock");
     const job = await withRequestContext(payload.ref, () =>
       db.transaction((tx) => queue.enqueue(tx, "refresh", payload)),
-    ).catch((error: unknown) => {
-      // The operator has cancelled the running job of this key.
-      if (!String(error).includes("is being cancelled")) throw error;
-    });
+    );
     ledger.note(`refresh ${payload.ref}: ${JSON.stringify(job)}`);
-    if (job === undefined) return [];
+    ledger.check(
+      "an idempotency key is reserved until its job finishes",
+      job.id !== last?.id,
+      `the cancelled job ${job.id} has kept its key`,
+    );
     const isOpen = job.status === "queued" || job.status === "running";
     ledger.check(
       "an idempotency key is reserved until its job finishes",
@@ -35,7 +42,7 @@ export async function refresh(app: App, generator: RefGenerator): Promise<void> 
     if (job.created) ledger.enqueued.push({ id: job.id, name: "refresh", ref: payload.ref });
     return { ...payload, ...job };
   };
-  const clicks = (await Promise.all([click(), click()])).flat();
+  const clicks = await Promise.all([click(), click()]);
   for (const { created, product, version } of clicks.toSorted((a, b) => a.id - b.id))
     if (created) ledger.versions.set(product, version);
 }

@@ -191,6 +191,8 @@ export function createRequests(app: App, random: Random) {
       ledger.note(`enqueue ${name} ${id} ${JSON.stringify({ ...payload, ...options })}`);
     }
     if (turn % 3 === 0) await sendWebhook();
-    if (turn % 4 < 3) await (turn % 4 === 0 ? refresh : regenerate)(app, generator);
+    if (turn % 4 === 0)
+      for (const restarts of [false, true]) await refresh(app, generator, restarts);
+    else if (turn % 4 < 3) await regenerate(app, generator);
   };
 }

@@ -48,6 +48,16 @@ test("only the admin of a queue with tenants takes { id, tenant }", async () => 
   await plain.getJob(db, { id: 1, tenant: "a" });
 });
 
+test("cancel takes withChildren, and only cancelMany answers busy", async () => {
+  expectTypeOf(await admin.cancel(db, 1, { withChildren: true })).toEqualTypeOf<
+    "cancelled" | "requested" | "ended" | "missing"
+  >();
+  const results = await admin.cancelMany(db, [1]);
+  expectTypeOf<"busy">().toExtend<(typeof results)[number]["answer"]>();
+  // @ts-expect-error
+  await admin.cancel(db, 1, { children: true });
+});
+
 test("wrappers and mocks of an admin with tenants may take plain ids", () => {
   expectTypeOf<Parameters<typeof admin.getJob>[1]>().toEqualTypeOf<number>();
   const call = (method: "cancel" | "requeue" | "getJob") => admin[method](db, 1);

@@ -1,5 +1,5 @@
 /**
- * Cancels an operator's selection, which may contain both parents and their children.
+ * Cancels a job's descendants, or an operator's selection of both parents and children.
  *
  * Invariant: a child is cancelled only after the selected parents that wait for it. Otherwise a
  * worker could run a parent's `catch` in between. Going by id is not enough: a child that was found
@@ -13,12 +13,14 @@ import { findWaits, type Wait } from "../sql/job-relatives.js";
 interface CancelCall extends CallContext {
   /** Returns the cancel operation, which must not spare these jobs for having begun to sleep. */
   readonly guard: (picked: readonly number[]) => JobOperation<string>;
+  /** Returns those of the root's descendants that the caller may cancel. By default, all. */
+  readonly keepOwn?: (ids: readonly number[]) => Promise<readonly number[]>;
 }
 
 /**
  * Like `cancelMany`, but the children of a `busy` parent are `busy` too.
  *
- * @param root One of `ids`, whose descendants are cancelled after it even if `ids` omits them.
+ * @param root A job whose descendants are cancelled too. It is one of `ids`, or already cancelled.
  */
 export async function cancelParentsFirst(
   call: CancelCall,
@@ -31,8 +33,9 @@ export async function cancelParentsFirst(
   const findTies = async (earlier: readonly Wait[]): Promise<readonly Wait[]> => {
     if (root === undefined) return [];
     const found = await findOpenChildren(executor, tables, [root, ...earlier.map(getChild)]);
-    const open = found.filter((id) => !answers.has(id));
-    const family = new Set([...ids, ...answers.keys(), ...open]);
+    const unseen = found.filter((id) => !answers.has(id));
+    const open = (await call.keepOwn?.(unseen)) ?? unseen;
+    const family = new Set([root, ...ids, ...answers.keys(), ...open]);
     const late = open.filter((id) => !given.has(id));
     const shared = await findShared(call, late, family);
     return open.filter((id) => !shared.has(id)).map((child) => ({ parent: root, child }));

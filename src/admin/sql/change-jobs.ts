@@ -138,7 +138,7 @@ export const checkJobsSql = (verdict: string, ifMissing = "'missing'"): string =
  *   ordering key.
  * - `requested`: the job is running, and its worker has been asked to stop it.
  * - `ended`: the job had already finished.
- * - `busy`: another transaction has locked the job's row.
+ * - `busy`: another transaction has locked the job's row. Only `cancelMany` returns this.
  * - `missing`: the job does not exist.
  */
 export type CancelResult = "cancelled" | "requested" | "ended" | "busy" | "missing";

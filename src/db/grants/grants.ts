@@ -29,6 +29,7 @@ export const APP_GRANTS = {
     ["jobs", "select (keep_key_ms), update (idempotency_key, freed_key)"],
     ["processed_keys", "select (id, processed_at), update (idempotency_key, expires_at)"],
   ],
+  "restart cancelled jobs": [["jobs", "select (cancel_requested_at), update (ordering_key)"]],
   "measure payloads": [["jobs", "select (payload)"]],
   "take back an enqueue batch": [["jobs", "delete"]],
   "send messages": [["messages", "insert, select (id)"]],

@@ -26,6 +26,7 @@ const GRANT_KEY_BY_STATEMENT: readonly (readonly [RegExp, keyof typeof APP_GRANT
   [/_insert_\w*job|_wake_for_job$/, "enqueue"],
   [/_debounced_/, "debounce"],
   [/_insert_\w*freeing_/, "free idempotency keys"],
+  [/_insert_\w*restarting_/, "restart cancelled jobs"],
   [/(?=.*_debounced_).*_(limited|far)_/, "debounce with limit keys"],
   [/_within_bytes/, "measure payloads"],
   [/_withdraw_jobs$/, "take back an enqueue batch"],

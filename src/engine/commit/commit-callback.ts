@@ -12,7 +12,7 @@ export interface CommitOptions {
    * (40001), nothing is written and the commit rejects, so the job is retried as for any error.
    *
    * Above `"read committed"`, the job's row is locked throughout. Its progress, output and other
-   * steps are stored afterwards, and `cancel` returns `busy` meanwhile.
+   * steps are stored afterwards, and `cancel` has to wait.
    *
    * @default the worker's `isolationLevel`
    */

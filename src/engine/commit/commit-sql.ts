@@ -19,8 +19,12 @@ import { hasLiveLease, hasStatus } from "../../row/states.js";
 import { setDone } from "../../row/transitions.js";
 import type { StoredProgress } from "../../row/types.js";
 
-/** The job columns that {@link insertProcessedKeysSql} needs in addition to `id` and `result`. */
-export const IDEMPOTENCY_COLUMNS = "name, idempotency_key, input_hash, keep_key_ms";
+/**
+ * The job columns that {@link insertProcessedKeysSql} needs in addition to `id` and `result`. A job
+ * that a restart has taken the key from can still succeed, and a caller may wait for its result.
+ */
+export const IDEMPOTENCY_COLUMNS =
+  "name, coalesce(idempotency_key, case when keep_key_ms = 0 then freed_key end) as idempotency_key, input_hash, keep_key_ms";
 
 /**
  * The conflict clause of an insert into the processed keys table, aliased `processed`. It overwrites

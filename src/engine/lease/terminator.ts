@@ -107,7 +107,7 @@ export class AttemptTerminator {
    * - A running step could not be recorded after settling, and would be repeated.
    * - A `whenCancelled` follow-up must not compensate while the handler is still running.
    * - Deferred functions must release their resources before the next run.
-   * - The next job of an ordering key must not overlap with this handler.
+   * - The next job of an ordering key or a `"while open"` key must not overlap with this handler.
    * - A queue must not exceed its concurrency limit.
    */
   #mustWaitForHandler(leased: LeasedJob): boolean {
@@ -118,6 +118,7 @@ export class AttemptTerminator {
         hasCleanups(leased) ||
         leased.definition.whenCancelled !== undefined ||
         leased.job.orderingKey !== null ||
+        leased.definition.keepKeyMs === 0 ||
         this.#deps.hasConcurrencyLimit(leased.job.queue))
     );
   }

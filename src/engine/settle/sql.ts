@@ -357,7 +357,10 @@ function buildSettleCtes(shape: SettleVariant): string {
   );
   if (shape.recordsIdempotencyKeys) {
     const doneKinds = kinds.filter(completesJob);
-    const done = doneKinds.map((kind) => `select id, ${PROCESSED_KEY_COLUMNS} from ${kind}_job`);
+    const done = doneKinds.map(
+      (kind) =>
+        `select id, name, idempotency_key, input_hash, keep_key_ms, result, status from ${kind}_job`,
+    );
     ctes.push(`recorded as (${insertProcessedKeysSql(`(${done.join(" union all ")}) as job`)})`);
   }
   if (followUps) ctes.push(followUps.ctes(kinds.filter(mayFail).map((kind) => `${kind}_job`)));

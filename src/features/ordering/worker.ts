@@ -9,10 +9,18 @@
 import { sanitizeError } from "../../base/sanitize-error.js";
 import { monotonicMs, withJitter } from "../../base/time.js";
 import type { Executor } from "../../db/executor.js";
+import { originalJobName } from "../../define/earlier-names.js";
+import type { JobDefinition } from "../../define/job-definition.js";
 import { usesCustomOrdering } from "../../define/order-rules.js";
 import { KeyOrderQueryError } from "../../engine/claim/request.js";
+import type { ClaimedJob } from "../../engine/claim/result.js";
 import type { RejectedJobs, WorkerContext, WorkerFeature } from "../../engine/context.js";
-import { JOB_REPLACED_NOTICE, type KeyRange, type OrderingKey } from "../../row/heads.js";
+import {
+  JOB_REPLACED_NOTICE,
+  type KeyRange,
+  type OrderingKey,
+  toRestartKey,
+} from "../../row/heads.js";
 import { checkOrder, createUnblocker, UNBLOCK_TASK, type WorkerScanState } from "./sql.js";
 import { nextOrderedJobHooks, type ResultWithSuccessors } from "./successors.js";
 
@@ -74,7 +82,9 @@ export function orderingWorker(
 ): OrderingWorker {
   const { jobs, names, connectionFor, loops, capacity } = context;
   const served = names.map((name) => jobs[name]);
-  const usesOrderingKeys = served.some((job) => (job?.orderingKey ?? job?.debounce) !== undefined);
+  const usesOrderingKeys = served.some(
+    (job) => (job?.orderingKey ?? job?.debounce) !== undefined || job?.keepKeyMs === 0,
+  );
   const intervalMs = usesOrderingKeys
     ? context.settings.pollIntervalMs * (cancelSuperseded ? 1 : POLLS_BETWEEN_SEARCHES)
     : FALLBACK_SEARCH_INTERVAL_MS;
@@ -228,7 +238,9 @@ export function orderingWorker(
       wake();
     },
     ...(usesCustomOrdering(jobs) && { checkClaim: (result) => checkClaim(context, result) }),
-    afterJobEnd({ id, queue, orderingKey: key }) {
+    afterJobEnd(job) {
+      const { id, queue } = job;
+      const key = job.orderingKey ?? findRestartKey(jobs[job.name], job);
       if (key === null) return;
       keys.set(id, { queue, key });
       wake();
@@ -239,6 +251,18 @@ export function orderingWorker(
     },
   };
 }
+
+/**
+ * The ordering key that a restart may have given a job since its claim. The outcome cannot rule that
+ * out, since a job can finish before its worker learns of the cancel.
+ */
+const findRestartKey = (
+  definition: JobDefinition | undefined,
+  { name, idempotencyKey }: ClaimedJob,
+): string | null =>
+  definition?.keepKeyMs === 0 && idempotencyKey !== null
+    ? toRestartKey(idempotencyKey, originalJobName(definition, name))
+    : null;
 
 /**
  * Finds claimed jobs that would overtake an earlier or failed job of their ordering key. They are

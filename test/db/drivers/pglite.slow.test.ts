@@ -64,7 +64,7 @@ test("a worker processes jobs end to end on PGlite", {
   await close();
 });
 
-test("on PGlite an enqueue detects that the job with its idempotency key is being cancelled", async ({
+test("on PGlite an enqueue takes the key of a job that is being cancelled", async ({
   onTestFinished,
 }) => {
   const { client, close } = await openPglite();
@@ -80,8 +80,6 @@ test("on PGlite an enqueue detects that the job with its idempotency key is bein
   await db.execute(sql`update queue_jobs set status = 'running', attempts = 1, lease_version = 1,
     started_at = now(), lease_until = now() + interval '1 hour'`);
   expect(await queue.enqueueNow(db, "sync", {})).toMatchObject({ id, created: false });
-  await createAdmin({ queue }).cancel(db, id);
-  await expect(queue.enqueueNow(db, "sync", {})).rejects.toMatchObject({
-    code: "IDEMPOTENCY_CONFLICT",
-  });
+  await createAdmin({ queue }).cancel(db, id, { withChildren: true });
+  expect(await queue.enqueueNow(db, "sync", {})).toMatchObject({ created: true });
 });

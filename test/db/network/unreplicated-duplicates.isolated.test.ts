@@ -18,7 +18,6 @@ const keyed = { payload: z.string(), idempotencyKey: (key: string) => key };
 const queue = createQueue({
   jobs: {
     work: defineJob(keyed),
-    timed: defineJob({ ...keyed, keepKey: { hours: 1 } }),
     open: defineJob({ ...keyed, keepKey: "while open" }),
     ship: defineJob({ payload: z.string(), on: "sold" }),
   },
@@ -32,7 +31,7 @@ const CALLS: Record<string, (tx: Tx) => PromiseLike<unknown>> = {
   "enqueue with keepKey": (tx) => queue.enqueue(tx, "open", "one"),
   enqueueMany: (tx) => queue.enqueueMany(tx, [{ name: "work", payload: "many" }]),
   enqueueInBatch: (tx) => queue.enqueueInBatch(withBatch(tx), "work", "batch"),
-  "enqueueInBatch with keepKey": (tx) => queue.enqueueInBatch(withBatch(tx), "timed", "batch"),
+  "enqueueInBatch with keepKey": (tx) => queue.enqueueInBatch(withBatch(tx), "open", "batch"),
   send: (tx) => queue.send(tx, "paid", "key", "value", { idempotencyKey: "once" }),
   "send with a subscriber": (tx) =>
     queue.send(tx, "sold", "key", "value", { idempotencyKey: "once" }),
@@ -91,15 +90,6 @@ async function findings(name: string) {
   });
   return report.findings.filter(({ check }) => check === name);
 }
-
-test('a duplicate enqueueInBatch with keepKey: "while open" needs query_to_xml, and waits', async () => {
-  const call = (tx: Tx) => queue.enqueueInBatch(withBatch(tx), "open", "one");
-  await expect(waitsForStandby(call)).rejects.toMatchObject({ cause: { code: "42501" } });
-  await fixture.rows("grant execute on function query_to_xml to app_web");
-  const hasWaited = await waitsForStandby(call);
-  await fixture.rows("revoke execute on function query_to_xml from app_web");
-  expect(hasWaited).toBe(true);
-});
 
 describe.for(Object.entries(CALLS))("a duplicate %s", ([, call]) => {
   test("waits for the synchronous standby", async () => {

@@ -11,7 +11,6 @@ import { runInProcess } from "../../cli/in-process.js";
 import { BASE_PATH, formRequest } from "../../dashboard/fixture.js";
 import type { AppDatabase, DriverUnderTest } from "../../support/drivers.js";
 import { createEventSpy, type EventSpy } from "../../support/events.js";
-import { waitUntil } from "../../support/wait-until.js";
 import type { Role, StrictDatabase } from "./server.js";
 
 /** Is part of every key, payload, tenant, tag, result, output and error of the app. */
@@ -237,8 +236,7 @@ const drain = (app: App, done: "keep" | "journal" | 0): Promise<unknown> =>
 async function cancelRunningJob(app: App): Promise<void> {
   const { id } = await queue.enqueueNow(app.app, "endless", text, options);
   await app.spy.next("job.started", ({ jobName }) => jobName === "endless");
-  // A renewal may have locked the row.
-  await waitUntil("the cancel is stored", async () => (await admin.cancel(app.app, id)) !== "busy");
+  await admin.cancel(app.app, id, { withChildren: true });
   await waitUntilDone(app, "undo");
 }
 

@@ -114,6 +114,7 @@ const CHANGES = Object.entries<
   (tx: Tx, ids: { queued: number; cancelled: number }) => Promise<unknown>
 >({
   "cancel by key": (tx) => admin.cancel(tx, QUEUED),
+  "cancel with children": (tx, { queued }) => admin.cancel(tx, queued, { withChildren: true }),
   "cancel by tags": (tx) => admin.cancelMany(tx, { tags: { tenant: "acme" } }),
   "cancel for a tenant": (tx, { queued }) => admin.cancel(tx, { id: queued, tenant: "acme" }),
   reschedule: (tx) => admin.reschedule(tx, QUEUED, { runAt: new Date(Date.now() + 60_000) }),
@@ -218,7 +219,7 @@ test("a call writes nothing in the next transaction of its connection", async ()
   const { queued } = await seed();
   await fixture.db.transaction((tx) =>
     Promise.all([
-      admin.cancel(tx, QUEUED),
+      expect(admin.cancel(tx, QUEUED)).rejects.toMatchObject({ code: "NOT_A_TRANSACTION" }),
       tx.execute("rollback and chain").execute(),
       admin.cancel(tx, 999_999),
     ]),

@@ -44,6 +44,7 @@ const WRITES: Readonly<Record<string, (tx: Tx) => Promise<unknown>>> = {
   sendNow: (tx) => queue.sendNow(tx, "paid", "a", {}),
   schedule: (tx) => queue.schedule(tx, "plain", {}, { key: "a", cron: "0 0 * * *" }),
   cancel: (tx) => admin.cancel(tx, 1),
+  "cancel with children": (tx) => admin.cancel(tx, 1, { withChildren: true }),
   requeueMany: (tx) => admin.requeueMany(tx, [1]),
   reschedule: (tx) => admin.reschedule(tx, 1, { runAt: new Date() }),
   updateJob: (tx) => admin.updateJob(tx, 1, { priority: 0 }),

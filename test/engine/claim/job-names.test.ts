@@ -180,12 +180,12 @@ describe("schema names and table prefixes with special characters", () => {
     ).toEqual([id + 1]);
   });
 
-  test("rejects a duplicate enqueue while the job is being cancelled", async () => {
+  test("restarts a job that is being cancelled", async () => {
     const { id } = await enqueue();
     await fixture.rows(`update ${app.tables.jobs} set status = 'running', attempts = 1, lease_version = 1,
       started_at = now(), lease_until = now() + interval '1 hour'`);
     await admin.cancel(fixture.db, id);
-    await expect(enqueue()).rejects.toThrow("is being cancelled");
+    expect(await enqueue()).toMatchObject({ created: true });
   });
 
   test("enqueues, wakes the worker and commits with an empty search_path", async () => {

@@ -228,10 +228,10 @@ test("a cancel request finds the job busy, and does not fail its transaction", a
     await step.sleep("rest", { days: 1 });
   });
   await locked.opened;
-  const cancel = (): Promise<string> => createAdmin({ queue }).cancel(db, id);
-  expect(await cancel()).toBe("busy");
+  const admin = createAdmin({ queue });
+  expect(await admin.cancelMany(db, [id])).toMatchObject([{ answer: "busy" }]);
   waiting.open();
-  await expect.poll(cancel).not.toBe("busy");
+  await admin.cancel(db, id);
   await expect.poll(() => fixture.job(id)).toMatchObject({ outcome: "cancelled" });
   expect(await readBalance()).toBe(1);
 });

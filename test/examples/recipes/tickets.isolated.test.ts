@@ -28,8 +28,7 @@ afterAll(() => fixture.close());
 
 const admin = createAdmin({ queue: crawl.queue });
 async function cancel(where: string): Promise<void> {
-  const id = await idOf(where);
-  await waitUntil("the job is not locked", async () => (await admin.cancel(db, id)) !== "busy");
+  await admin.cancel(db, await idOf(where));
 }
 const names = (length: number, prefix = "") => Array.from({ length }, (_, n) => `${prefix}${n}`);
 /** Makes every call twice, and all of them at once. */

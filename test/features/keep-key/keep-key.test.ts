@@ -6,7 +6,6 @@ import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { createWorker, defineHandlers, type Retention } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { APP_GRANTS } from "../../../src/db/grants/grants.js";
 import { enqueueFunctionSql } from "../../../src/enqueue/sql-function.js";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 import { waitUntil } from "../../support/wait-until.js";
@@ -109,87 +108,6 @@ test.for(["return", "commit", "fail", "cancel"])(
     expect(found?.id).toBe(second.id);
   },
 );
-
-describe("enqueueing a key whose job is being cancelled", () => {
-  const ada = { user: "ada" };
-  const message = expect.stringMatching(/is being cancelled.*cancelsRunning/);
-  const CANCELLING_ERROR = { code: "IDEMPOTENCY_CONFLICT", message };
-
-  async function cancelWhileRunning(name = "sync"): Promise<number> {
-    const { id } = await enqueue(undefined, name);
-    await fixture.rows(`update queue_jobs set status = 'running', attempts = 1, lease_version = 1,
-      started_at = now(), lease_until = now() + interval '1 hour'`);
-    expect(await enqueue("other", name)).toMatchObject({ id, created: false, status: "running" });
-    await admin.cancel(fixture.db, id);
-    return id;
-  }
-
-  test("throws and inserts nothing until the cancelled job has finished", async () => {
-    await cancelWhileRunning();
-    await expect(enqueue()).rejects.toMatchObject(CANCELLING_ERROR);
-    await fixture.db.transaction(async (tx) => {
-      await expect(queue.enqueue(tx, "sync", ada)).rejects.toMatchObject(CANCELLING_ERROR);
-      const items = [{ user: "bob" }, ada].map((payload) => ({ name: "sync", payload }) as const);
-      await expect(queue.enqueueMany(tx, items)).rejects.toMatchObject(CANCELLING_ERROR);
-    });
-    expect(await fixture.rows("select from queue_jobs")).toHaveLength(1);
-    await fixture.rows("update queue_jobs set lease_until = now()");
-    await drain();
-    expect(await enqueue()).toMatchObject({ created: true });
-  });
-
-  test("also throws from enqueueInBatch, from the SQL function and under the job's new name after a rename", async () => {
-    await cancelWhileRunning();
-    const db = Object.assign(drizzle(fixture.pool), { batch: () => undefined });
-    await expect(queue.enqueueInBatch(db, "sync", ada)).rejects.toMatchObject({
-      cause: { message },
-    });
-    await fixture.rows(enqueueFunctionSql(queue.tables, 1_000));
-    const bySql = fixture.rows(
-      "select queue_enqueue_unique('sync', '{}', idempotency_key => 'ada')",
-    );
-    await expect(bySql).rejects.toMatchObject({ code: "23505", message });
-    const jobs = { pull: defineJob({ ...sync, keepKey: "while open", earlierNames: ["sync"] }) };
-    await expect(createQueue({ jobs }).enqueueNow(fixture.db, "pull", ada)).rejects.toMatchObject(
-      CANCELLING_ERROR,
-    );
-  });
-
-  test("a parent job retries step.job until the cancelled job has released the idempotency key", async () => {
-    const old = await cancelWhileRunning();
-    const { id } = await enqueue("sync", "parent");
-    await drainJobs({ queue, db: fixture.db, handlers });
-    expect(await admin.getJob(fixture.db, id)).toMatchObject({
-      status: "queued",
-      lastError: message,
-    });
-    await fixture.rows("update queue_jobs set lease_until = now() where id = $1", [old]);
-    await drain();
-    expect(await fixture.job(id)).toMatchObject({ status: "done" });
-  });
-
-  test("returns the existing job if keepKey is a duration", async () => {
-    const id = await cancelWhileRunning("timed");
-    expect(await enqueue(undefined, "timed")).toMatchObject({ id, created: false });
-  });
-
-  test("returns the existing job if the role may not read cancel_requested_at", async () => {
-    const id = await cancelWhileRunning();
-    const attempt = fixture.db.transaction(async (tx) => {
-      for (const [table, privileges] of [
-        ...APP_GRANTS.enqueue,
-        ...APP_GRANTS["free idempotency keys"],
-      ])
-        await tx.execute(`grant ${privileges} on queue_${table} to pg_monitor`);
-      await tx.execute("grant usage on queue_jobs_id_seq to pg_monitor; set local role pg_monitor");
-      expect(await queue.enqueue(tx, "sync", ada)).toMatchObject({ id, created: false });
-      await tx.execute(`reset role; grant select (cancel_requested_at) on queue_jobs to pg_monitor;
-        set local role pg_monitor`);
-      await queue.enqueue(tx, "sync", ada);
-    });
-    await expect(attempt).rejects.toMatchObject(CANCELLING_ERROR);
-  });
-});
 
 describe("a handler that enqueues its own key", () => {
   const OWN_KEY_ERROR = {

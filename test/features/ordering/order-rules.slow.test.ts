@@ -111,14 +111,13 @@ describe("a failed job with holdKeyWhenFailed", () => {
     expect(text).toContain("Nothing is stuck.");
   });
 
-  test("cancel and skip return busy while another transaction is skipping the job", async () => {
+  test("cancelMany and skip return busy while another transaction is skipping the job", async () => {
     const id = await add("holding", 1);
     await drain(1);
     await fixture.db.transaction(async (tx) => {
       expect(await admin.skip(tx, id)).toBe("skipped");
-      expect(await Promise.all([admin.cancel(fixture.db, id), admin.skip(fixture.db, id)])).toEqual(
-        ["busy", "busy"],
-      );
+      expect(await admin.cancelMany(fixture.db, [id])).toMatchObject([{ answer: "busy" }]);
+      expect(await admin.skip(fixture.db, id)).toBe("busy");
     });
     expect(await admin.cancel(fixture.db, id)).toBe("ended");
     expect(await admin.skipMany(fixture.db, [id, id + 1])).toMatchObject([

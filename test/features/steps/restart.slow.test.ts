@@ -230,10 +230,7 @@ test("a job in a tight restart loop can be cancelled, and is requeued with its l
   );
   const id = await app.enqueue();
   await waitForEvents("job.restarted", 3);
-  await waitUntil(
-    "the job's row is unlocked",
-    async () => (await admin.cancel(app.fixture.db, id)) !== "busy",
-  );
+  await admin.cancel(app.fixture.db, id);
   await waitUntil(
     "the job is cancelled",
     async () => (await app.fixture.job(id))?.status === "cancelled",

@@ -113,7 +113,11 @@ const QUEUE_ROWS: Record<string, (() => unknown[])[]> = {
 
 const ADMIN_ROWS: Record<string, (() => unknown[])[]> = {
   activity: [() => [{ period: "week" }]],
-  cancel: [() => [ref(queued)], () => [{ name: "mail", idempotencyKey: "first", tenant: "acme" }]],
+  cancel: [
+    () => [ref(queued)],
+    () => [ref(queued), { withChildren: true }],
+    () => [{ name: "mail", idempotencyKey: "first", tenant: "acme" }],
+  ],
   cancelMany: [() => [[ref(queued)]], () => [tags()]],
   clearThrottle: [() => [{ queue: "default" }]],
   countJobs: [() => [{ limit: 1 }]],

@@ -5,11 +5,18 @@ import { readPage } from "../../../docs/pages.js";
 /** What the tests check of a program. */
 type Check = "compiles" | "prints" | "runs" | "parses";
 
+const CANCEL_IS_NEVER_BUSY = "Delete your checks for `busy` after `admin.cancel`";
+
 /**
  * The programs of 0.14.0 that a later release breaks on purpose. A key is the title of a test, as
  * in `"parses: requeue 4711 --force"`. Its value quotes the upgrade step in CHANGELOG.md.
  */
-const INTENDED_BREAKS: Readonly<Partial<Record<`${Check}: ${string}`, string>>> = {};
+const INTENDED_BREAKS: Readonly<Partial<Record<`${Check}: ${string}`, string>>> = {
+  "compiles: docs/guide/cancelling.md:66": CANCEL_IS_NEVER_BUSY,
+  "compiles: docs/guide/recipes.md:33": CANCEL_IS_NEVER_BUSY,
+  "compiles: docs/reference/requeues.md:52": CANCEL_IS_NEVER_BUSY,
+  "compiles: examples/recipes/deadline.ts": CANCEL_IS_NEVER_BUSY,
+};
 
 /**
  * Adds a test for each program. That of an intended break must fail, except on 0.14.0 itself, so

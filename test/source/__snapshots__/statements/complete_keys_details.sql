@@ -17,7 +17,13 @@ complete_item as materialized (
   result = coalesce(((select by_id from settlement_fields) -> job.id::text -> 'result'), result),
   progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
   where ctid = any(array(select ctid from complete_item))
-  returning id, name, idempotency_key, input_hash, keep_key_ms, result, status
+  returning id,
+  name,
+  coalesce(idempotency_key, case when keep_key_ms = 0 then freed_key end) as idempotency_key,
+  input_hash,
+  keep_key_ms,
+  result,
+  status
 ),recorded as (
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)
   select name,

@@ -84,7 +84,16 @@ end_item as materialized (
   )
   else error_history end
   where ctid = any(array(select ctid from end_item))
-  returning id, name, idempotency_key, input_hash, keep_key_ms, result, status, queue, fair_key, available_at
+  returning id,
+  name,
+  coalesce(idempotency_key, case when keep_key_ms = 0 then freed_key end) as idempotency_key,
+  input_hash,
+  keep_key_ms,
+  result,
+  status,
+  queue,
+  fair_key,
+  available_at
 ),
 new_throttle as (
   insert into {limits} (queue, of_queue, limit_key, held_until)

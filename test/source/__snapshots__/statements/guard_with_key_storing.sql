@@ -12,7 +12,12 @@ with done as (
   and started_at = 'epoch'::timestamptz + $claimed_us::float8 * interval '1 microsecond'
   and status = 'running'
   and lease_until > statement_timestamp()
-  returning id, name, idempotency_key, input_hash, keep_key_ms, result
+  returning id,
+  name,
+  coalesce(idempotency_key, case when keep_key_ms = 0 then freed_key end) as idempotency_key,
+  input_hash,
+  keep_key_ms,
+  result
 ) ,
 recorded as (
   insert into {processedKeys} as processed (name, idempotency_key, job_id, input_hash, result, processed_at, expires_at)

@@ -11,7 +11,7 @@ with remove_item as materialized (
   where ctid = any(array(select ctid from remove_item))
   returning id,
   name,
-  idempotency_key,
+  coalesce(idempotency_key, case when keep_key_ms = 0 then freed_key end) as idempotency_key,
   input_hash,
   keep_key_ms,
   result,
