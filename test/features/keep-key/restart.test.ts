@@ -304,7 +304,6 @@ describe.for(["a worker", "a drain"])("in %s", (runner) => {
         handlers: forEveryJob(app, handler as () => void),
         instrumentation: spy.listener,
       };
-      // Without polls, only the end of the old job can start the new one.
       const worker = createWorker({ ...options, pollInterval: { milliseconds: NEVER_MS } });
       const running =
         runner === "a worker"

@@ -1,6 +1,7 @@
 import { defineJob, defineJobs } from "drizzle-queue";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
+import type { ClaimedJob } from "../../../src/engine/claim/result.js";
 import { chooseConnection } from "../../../src/engine/connections.js";
 import type { BlockedKeysPage } from "../../../src/features/ordering/sql.js";
 import { orderingWorker } from "../../../src/features/ordering/worker.js";
@@ -27,7 +28,10 @@ function startOrdering(stubs: {
   const searches: { readonly after: OrderingKey | null; readonly atMs: number }[] = [];
   let freed = 0;
   const context = createTestContext({
-    jobs: defineJobs({ report: defineJob({ payload: z.object({}), orderingKey: () => "a" }) }),
+    jobs: defineJobs({
+      report: defineJob({ payload: z.object({}), orderingKey: () => "a" }),
+      pull: defineJob({ payload: z.object({}), keepKey: "while open", earlierNames: ["sync"] }),
+    }),
     loops: { claimAt: () => void (freed += 1) },
   });
   const { tasks, errors } = context;
@@ -113,6 +117,21 @@ describe("unblocking an ordering key after its job finishes", () => {
     await vi.advanceTimersByTimeAsync(5_000);
     expect(run.unblockCalls).toHaveLength(1);
   });
+
+  test.for([
+    ["pull", "ada", [[orderingKey("ada (restart of sync)")]]],
+    ["pull", null, []],
+    ["report", "ada", []],
+  ] as const)(
+    'looks for a restart only after a "while open" job with a key (%s, %s)',
+    async ([name, idempotencyKey, expected]) => {
+      const run = startOrdering({});
+      const job = { id: 1, queue: "default", name, idempotencyKey, orderingKey: null };
+      run.ordering.afterJobEnd?.(job as ClaimedJob, "done");
+      await vi.advanceTimersByTimeAsync(100);
+      expect(run.unblockCalls.map(({ keys }) => keys)).toEqual(expected);
+    },
+  );
 
   test("checks an ordering key once more, 200 ms later, if it found no job to unblock", async () => {
     const run = startOrdering({ unblock: async (keys) => keys.filter(({ key }) => key === "b") });
