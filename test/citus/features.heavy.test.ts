@@ -1,5 +1,5 @@
 /** Runs the main features on real Citus, in both layouts and on each driver. */
-import { sql } from "drizzle-orm";
+import { type SQL, sql } from "drizzle-orm";
 import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
@@ -151,6 +151,19 @@ describe.skipIf(CITUS_PROGRAMS === undefined)(
         expect(running).toEqual([1, 1, 1]);
         expect(spy.all("statement.errored")).toEqual([]);
         expect(spy.all("attempt.errored")).toEqual([]);
+      });
+
+      test("statusOf reads beside a distributed table only through a subquery with a limit", async () => {
+        const { db } = app;
+        const { id } = await queue.enqueueNow(db, "plain", "status", { delay: { days: 1 } });
+        await db.execute(insertWrite(tenants[1], `${id}`));
+        const status = queue.statusOf(sql`item`);
+        const rows = sql`select item from writes where item = ${`${id}`}`;
+        const select = (from: SQL) => db.select({ status }).from(sql`(${from}) as found`);
+        await expect(select(rows)).rejects.toMatchObject({
+          cause: { message: "direct joins between distributed and local tables are not supported" },
+        });
+        expect(await select(sql`${rows} limit 100`)).toEqual([{ status: "queued" }]);
       });
 
       test("schedules enqueue jobs, and a drain runs them", async () => {

@@ -7,6 +7,7 @@ import { z } from "zod";
 import { type AppDatabase, DRIVERS } from "../../support/drivers.js";
 import { createGate, openFixture } from "../../support/fixture.js";
 import { NEON_HTTP_FIXTURES, openNeonHttp } from "../../support/neon-http.js";
+import { hasPgBouncer, startPgBouncer } from "../../support/pgbouncer.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 const payload = z.object({ user: z.string(), plan: z.string() });
@@ -43,6 +44,14 @@ const SIGNED_UP = ["bill pro", "index pro", "message signedUp", "welcome pro"];
 
 const OPENERS = [
   ...DRIVERS.map(({ driver, open }) => ({ driver, open: async (url: string) => open(url) })),
+  ...DRIVERS.slice(0, hasPgBouncer() ? 1 : 0).map(({ driver, open }) => ({
+    driver: `${driver} behind PgBouncer`,
+    async open(url: string) {
+      const pooler = await startPgBouncer(url, 5);
+      const app = open(pooler.url);
+      return { ...app, close: () => app.close().finally(() => pooler.stop()) };
+    },
+  })),
   ...NEON_HTTP_FIXTURES.map((driver) => ({
     driver,
     open: async (url: string) => (await openNeonHttp(driver, url)) as unknown as AppDatabase,

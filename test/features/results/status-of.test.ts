@@ -1,12 +1,17 @@
+import * as orm from "drizzle-orm";
 import { count, eq, sql } from "drizzle-orm";
 import { alias, bigint, integer, pgTable, text } from "drizzle-orm/pg-core";
 import { createQueue, defineJob, FailJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { drainJobs } from "drizzle-queue/testing";
-import { afterAll, beforeAll, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
+import { sqlState } from "../../../src/db/errors/sql-errors.js";
 import { type AppDatabase, DATABASES } from "../../support/drivers.js";
+import { openFixture } from "../../support/fixture.js";
+import { drizzle } from "../../support/matrix/node-postgres-drizzle.js";
+import { runStatements, uniqueRole } from "../../support/roles.js";
 
 const jobs = { work: defineJob({ payload: z.string() }) };
 const queue = createQueue({ jobs });
@@ -97,6 +102,32 @@ describe.each(DATABASES)("on $driver", ({ open }) => {
     expect(groups).toContainEqual({ status: "done", rows: 2 });
   });
 
+  async function readAsRole(...grants: string[]) {
+    const role = uniqueRole("reader");
+    let found: unknown;
+    const reading = app.db.transaction(async (tx) => {
+      const all = [`create role ${role}`, `grant select on reports, queue_jobs to ${role}`];
+      await runStatements(tx, ...all, ...grants, `set local role ${role}`);
+      const fields = { name: reports.status, status: queue.statusOf(reports.jobId) };
+      found = toObject(await tx.select(fields).from(reports));
+      tx.rollback();
+    });
+    return reading.catch((error) => found ?? sqlState(error));
+  }
+
+  test("a role that cannot read the journal gets an error, not a wrong status", async () => {
+    expect(await readAsRole()).toBe("42501");
+  });
+
+  test("a job that row-level security hides has no status", async () => {
+    const found = await readAsRole(
+      "grant select on queue_journal to public",
+      "alter table queue_jobs enable row level security",
+      "create policy visible on queue_jobs using (status <> 'failed')",
+    );
+    expect(found).toEqual({ ...EXPECTED, failed: null });
+  });
+
   test("it reads the tables of its own queue", async () => {
     await app.db.execute(sql`create schema "Other"`);
     for (const table of ["jobs", "journal"])
@@ -107,6 +138,24 @@ describe.each(DATABASES)("on $driver", ({ open }) => {
       .from(reports);
     expect(rows).toEqual([{ status: null }]);
   });
+});
+
+test("it works in a relational query", async () => {
+  const fixture = await openFixture();
+  onTestFinished(() => fixture.close());
+  await fixture.rows("create table reports (id int, status text primary key, job_id bigint)");
+  // Drizzle 1.0 takes relations instead of a schema.
+  const relations = Object(orm).defineRelations?.({ reports });
+  const db = drizzle({ client: fixture.pool, schema: { reports }, ...{ relations } });
+  const { id } = await queue.enqueueNow(db, "work", "a");
+  await db.insert(reports).values({ status: "a", jobId: id });
+  const rows = await db.query.reports.findMany({
+    columns: { status: true },
+    extras: relations
+      ? ({ job: (table: typeof reports) => queue.statusOf(table.jobId) } as never)
+      : (table) => ({ job: queue.statusOf(table.jobId).as("job") }),
+  });
+  expect(rows).toEqual([{ status: "a", job: "queued" }]);
 });
 
 test.each([42, undefined, "job_id"])("it refuses the plain value %s", (value) => {
