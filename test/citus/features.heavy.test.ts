@@ -156,9 +156,9 @@ describe.skipIf(CITUS_PROGRAMS === undefined)(
       test("statusOf reads beside a distributed table only through a subquery with a limit", async () => {
         const { db } = app;
         const { id } = await queue.enqueueNow(db, "plain", "status", { delay: { days: 1 } });
-        await db.execute(insertWrite(tenants[1], `${id}`));
+        await db.execute(insert("status"));
         const status = queue.statusOf(sql`item`);
-        const rows = sql`select item from writes where item = ${`${id}`}`;
+        const rows = sql`select ${id}::bigint + 0 * tenant as item from writes where item = ${`${schema} status`}`;
         const select = (from: SQL) => db.select({ status }).from(sql`(${from}) as found`);
         await expect(select(rows)).rejects.toMatchObject({
           cause: { message: "direct joins between distributed and local tables are not supported" },
