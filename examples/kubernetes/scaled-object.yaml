@@ -4,7 +4,8 @@
 # jobs that more workers would start.
 #
 # - It reads at most 1,000 jobs of each queue and priority, however large the table is. Raise that
-#   limit if your workers together have more slots.
+#   limit if your workers together have more slots. It also reads past the due jobs of a paused
+#   job name, which do not count.
 # - If a queue is paused, throttled or limited, only its running jobs count. The target is below
 #   `concurrency`, so full workers still grow by a third at a time, until the limit leaves slots free.
 # - A queue counts as limited while it has a row in queue_limits, even after you have removed the
@@ -37,6 +38,7 @@ spec:
               select lease_until from queue_jobs
               where queue = served.queue and priority = level.priority
                 and finished_at is null and blockers = 0 and available_at <= now()
+                and (lease_until > now() or name not in (select paused_job from queue_controls where paused_job is not null))
               order by available_at, id limit 1000
             ) as job
           ) as oldest

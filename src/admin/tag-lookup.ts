@@ -19,7 +19,7 @@ import { CALL_MARK_COLUMN } from "../db/transactions/caller-transaction.js";
 import { withoutJit } from "../db/transactions/transaction-settings.js";
 import { allJobNames } from "../define/earlier-names.js";
 import type { TagFilter } from "../define/job-definition.js";
-import { PAUSED_QUEUES_SQL } from "../engine/claim/request.js";
+import { PAUSED_NAMES_SQL, PAUSED_QUEUES_SQL } from "../engine/claim/request.js";
 import {
   KEY_USAGE_SQL,
   type LimitUsageJson,
@@ -69,7 +69,7 @@ export interface TaggedJob extends Omit<StoredJob, "waitsFor"> {
    * - `time`: its `runAt` time or delay.
    * - `retry`, `snooze`, `sleep`: the end of a retry backoff, snooze or sleep.
    * - `message`, `children`: a message or child jobs that a step awaits.
-   * - `pause`: the queue to be resumed.
+   * - `pause`: the queue or the job's name to be resumed.
    * - `limit`: capacity under its queue's or limit key's limit, or the end of a throttle.
    * - `worker`: a free worker slot.
    */
@@ -183,7 +183,7 @@ const findTaggedJobsSql = (filter: string): string => `
   select to_json(row)::text as job
   from (
     select ${STORED_JOB_COLUMNS}, date_part('epoch', statement_timestamp()) * 1000::float8 as now,
-      ${displayWaitReasonSql(`case when queue in (${PAUSED_QUEUES_SQL}) then 'pause' else 'worker' end`)} as wait,
+      ${displayWaitReasonSql(`case when queue in (${PAUSED_QUEUES_SQL}) or name in (${PAUSED_NAMES_SQL}) then 'pause' else 'worker' end`)} as wait,
       (select limits from due_wait where queue = page.queue and key is not distinct from page.display_key) as limits
     from page
   ) as row

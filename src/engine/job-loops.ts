@@ -48,12 +48,12 @@ export function createJobLoops(
     if (!hasEnded) context.connections.reportError(statement, error, retryInMs);
   };
 
-  /** Releases the unstarted jobs of newly paused queues, and claims from resumed queues. */
+  /** Releases the unstarted jobs that are newly paused, and claims the resumed ones. */
   const updatePauses = (...args: Parameters<PausedQueues["update"]>): void => {
-    const { paused, hasResumed } = context.pauses.update(...args);
-    if (paused.size > 0) lifecycle.releaseUnstarted(paused);
-    // Prefetched jobs were returned to the queue when it was paused. Claims have already read past
-    // them, so search the resumed queue from its start.
+    const { hasPaused, hasResumed } = context.pauses.update(...args);
+    if (hasPaused) lifecycle.releasePaused();
+    // Claims have already read past the jobs of a paused name, and past the prefetched jobs that a
+    // pause has returned to their queue. So search the queues from their start.
     if (hasResumed) loops.requestFullScan();
   };
 
@@ -115,8 +115,7 @@ export function createJobLoops(
       const rejected = rejectedByResult.get(fullResult);
       const result = rejected ? lifecycle.omitRejectedJobs(fullResult, rejected) : fullResult;
       const claim = { request, result, sentAtMs };
-      if (result.paused !== undefined)
-        updatePauses(result.paused, sentAtMs, strategies.getRequestQueues(request));
+      updatePauses(result, sentAtMs, strategies.getRequestQueues(request));
       // Start before any handler runs, so that the lease keeper also detects a handler that blocks
       // the event loop immediately.
       if (result.jobs.length + result.ended.length > 0) leaseKeeper.watch();

@@ -131,8 +131,8 @@ export const nextDueSqlFragments = (options: NextDueOptions): readonly NextDueFr
  * - Rows that are still in the format of version 0.2.0.
  * - Schedules.
  *
- * Otherwise it ignores paused queues, paused schedules and rows to be pruned. The returned time may
- * be too early if another app has many delayed jobs, but it is never too late.
+ * Otherwise it ignores paused queues, names and schedules, and rows to be pruned. The returned time
+ * may be too early if another app has many delayed jobs, but it is never too late.
  */
 export function createNextDueQuery(
   tables: TableNames,

@@ -39,6 +39,7 @@ const getReasons = (
   const waits = { steps: [], parent: null };
   const noObstacles = {
     pausedAt: null,
+    namePausedAt: null,
     head: null,
     blockingJobId: null,
     errorStep: null,

@@ -157,6 +157,7 @@ const UNRESTRICTED: Record<string, unknown[]> = {
   eraseTenant: ["a", { dryRun: true }],
   listBacklogs: [],
   listOverrides: [],
+  listPausedJobs: [],
   listPausedQueues: [],
   listProblems: [],
   listSaturatedKeys: [],
@@ -173,8 +174,11 @@ const UNRESTRICTED: Record<string, unknown[]> = {
   setThrottle: [{ queue: "llm" }, { duration: { hours: 1 } }],
 };
 
+/** The methods that no tenant may call. */
+const STAFF_ONLY = ["pauseJobs", "resumeJobs"];
+
 test("every admin method is in one of the tables", () => {
-  const listed = [...Object.keys(REACHES_JOBS), ...Object.keys(UNRESTRICTED)];
+  const listed = [...Object.keys(REACHES_JOBS), ...Object.keys(UNRESTRICTED), ...STAFF_ONLY];
   expect(listed.sort()).toEqual(Object.keys(admin).sort());
 });
 
@@ -227,6 +231,15 @@ describe.each(DRIVERS)("$driver", ({ open }) => {
 
     test.each(Object.entries(UNRESTRICTED))("%s works for any tenant", async (name, args) => {
       expect(await as("b", () => tryOut(admin, name, args))).toBe(await tryOut(admin, name, args));
+    });
+
+    test.each(STAFF_ONLY)("%s needs allTenants in a tenant's request", async (name) => {
+      await expect(as("a", () => tryOut(admin, name, ["work"]))).rejects.toMatchObject({
+        code: "INVALID_OPTION",
+        message: expect.stringContaining("allTenants: true"),
+      });
+      const expected = await tryOut(admin, name, ["work"]);
+      expect(await as("a", () => tryOut(createStaffAdmin(), name, ["work"]))).toBe(expected);
     });
 
     test.each<[string, Args]>([

@@ -522,7 +522,7 @@ test("a retry that blocks a key and is about to start has no delay to skip", asy
   await arrange(CASES.blocked[0].rows);
   const blockedKeys = await admin.listBlockedKeys(fixture.db);
   const now = new Date(Number(blockedKeys[0]?.head.availableAt) - 300);
-  const reading = { now, blockedKeys, counts: [], unserved: [], pausedQueues: [] };
+  const reading = { now, blockedKeys, counts: [], unserved: [], pausedQueues: [], pausedJobs: [] };
   const [note] = findNotes(reading as never).map((each) => describeForTerminal(each, now));
   expect(note?.fact).toContain("and is due now.");
   expect(note?.remedy).toMatch(/^They will continue when it finishes\. To list/);

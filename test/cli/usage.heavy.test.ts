@@ -67,7 +67,10 @@ describe("repeated options", () => {
 
 describe("usage errors", () => {
   test.each([
-    [["pause"], 'Unknown command "pause". Did you mean pause-queue or pause-schedule?'],
+    [
+      ["pause"],
+      'Unknown command "pause". Did you mean pause-queue or pause-jobs or pause-schedule?',
+    ],
     [["--json", "status"], "Put the command before its options"],
     [
       ["jobs", "--state", "failed"],

@@ -9,35 +9,38 @@ import { z } from "zod";
 import { DRIVERS } from "../support/drivers.js";
 import { createReleasedTables } from "./released-tables.js";
 
-const database = await createReleasedTables("0.13.0");
+const database = await createReleasedTables("0.14.0");
 afterAll(() => database.drop());
 
 const queue = createQueue({ jobs: { mail: defineJob({ payload: z.null() }) } });
 const schedules = { daily: { job: "mail", cron: "0 8 * * *", payload: null } } as const;
 
-describe.each(DRIVERS)("on the unmigrated tables of 0.13.0, with $driver", ({ open }) => {
+describe.each(DRIVERS)("on the unmigrated tables of 0.14.0, with $driver", ({ open }) => {
   const { db, close } = open(database.url);
   afterAll(close);
   const options = { queue, db, handlers: { mail() {} } };
 
   test.each<[string, () => Promise<unknown>]>([
     ["a worker", () => createWorker(options).start()],
-    ["a drain", () => createDrain({ ...options, maxDuration: { seconds: 20 } }).now()],
     ["drainJobs", () => drainJobs(options)],
     ["a scheduler", () => createScheduler({ queue, db, schedules }).start()],
   ])("%s names the missing columns", async (_, start) => {
     await expect(start()).rejects.toMatchObject({
       code: "TABLES_MISSING",
       message: expect.stringContaining(
-        '"queue_jobs" (first_due_at, released_at, cut_off_at, finish_by)',
+        '"queue_jobs" (finish_by), "public"."queue_workers" (table_format), "public"."queue_controls" (paused_job, job_paused_at)',
       ),
     });
   });
 
-  test("the health route names a missing column, and the remedy", async () => {
-    await expect(createAdmin({ queue }).listProblems(db)).rejects.toMatchObject({
+  // These begin with a statement that fails, and so learn of only one column.
+  test.each<[string, () => Promise<unknown>]>([
+    ["a drain", () => createDrain({ ...options, maxDuration: { seconds: 20 } }).now()],
+    ["the health route", () => createAdmin({ queue }).listProblems(db)],
+  ])("%s names a missing column, and the remedy", async (_, call) => {
+    await expect(call()).rejects.toMatchObject({
       code: "TABLES_MISSING",
-      message: expect.stringMatching(/released_at.* run drizzle-kit generate and migrate/),
+      message: expect.stringMatching(/paused_job.* run drizzle-kit generate and migrate/),
     });
   });
 

@@ -2,6 +2,7 @@ import type { NodePgDatabase } from "drizzle-orm/node-postgres";
 import { createAdmin } from "drizzle-queue/admin";
 import type { Worker } from "drizzle-queue/worker";
 import { afterEach, beforeEach, describe, expect, test, vi } from "vitest";
+import { runInProcess } from "../cli/in-process.js";
 import { createEventSpy, type EventSpy } from "../support/events.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import {
@@ -189,6 +190,27 @@ describe.each(directions)("with mixed versions ($title)", ({ act, on }) => {
     await worker.stop({ gracePeriod: { seconds: 20 } });
     expect(spy.all("job.cancelled")).toMatchObject([{ jobId: id }]);
   });
+});
+
+test("pausing a name lists the old workers, which keep running its jobs", async () => {
+  const { db } = database;
+  const [old, current] = await Promise.all([deploy(previous), deploy(currentRelease)]);
+  const admin = createAdmin({ queue: current.app });
+  await expect.poll(() => admin.listWorkers(db)).toHaveLength(2);
+  const { ignoredBy } = await admin.pauseJobs(db, "plain");
+  const command = await runInProcess(["pause-jobs", "plain"], database.url);
+  expect(command).toMatchObject({ code: 1, output: expect.stringContaining(`: ${ignoredBy[0]}.`) });
+
+  await enqueue(current.app, db, "plain", ["a", "b", "c"]);
+  await expect.poll(() => old.spy.all("job.done")).toHaveLength(3);
+  expect(ignoredBy).toEqual([old.spy.all("job.claimed")[0]?.workerId]);
+  const oldAdmin = previous.admin.createAdmin({ queue: old.app });
+  expect([await oldAdmin.listPausedQueues(db), await oldAdmin.listOverrides(db)]).toEqual([[], []]);
+
+  await old.worker.stop();
+  expect(await admin.pauseJobs(db, "plain")).toEqual({ result: "unchanged", ignoredBy: [] });
+  await current.worker.stop();
+  expect(current.spy.all("job.claimed")).toEqual([]);
 });
 
 test.for([

@@ -98,7 +98,7 @@ test("pauses and resumes a queue", async () => {
   expect(resumed.text).toMatch(/^Resumed\./);
   expect(resumed.text).not.toContain("mails paused");
   expect((await browser.post("", { ...pause, name: "mials" })).text).toContain(
-    "but no job or worker uses this queue",
+    "but no job or worker uses this name",
   );
 });
 

@@ -128,7 +128,7 @@ describe("the job page", () => {
       JSON.stringify(errors),
     ]);
     const { text, body } = await browse(fixture).get(`/jobs/${id}`);
-    expect(text).toMatch(/^report #\d+ failed Requeue Queue default/);
+    expect(text).toMatch(/^report #\d+ failed Requeue Pause all report jobs Queue default/);
     expect(text).toContain("Attempts 3 of 10");
     expect(text).toContain("Idempotency key key 7");
     expect(text).toMatch(
@@ -258,7 +258,7 @@ test.each<[path: string, statements: number]>([
   // Its independent reads are joined.
   ["", 6],
   ["/jobs?status=failed", 3],
-  ["/jobs/1", 2],
+  ["/jobs/1", 3],
   ["/schedules", 3],
   ["/nothing", 0],
 ])("the page %j runs %i SQL statements, one at a time", async (path, expected) => {

@@ -71,6 +71,7 @@ beforeAll(async () => {
       },
     },
   });
+  await admin.pauseJobs(db, "report");
   await insertMixedJobs(fixture, { id: "101" }, ["delayed"]);
   await insertMixedJobs(fixture, { id: "102", holds_key: "true", ordering_key: "'ada'" }, [
     "failedFirst",
@@ -136,6 +137,8 @@ const FORMS: readonly (readonly [string, string, boolean?])[] = [
   ["free-key", "/jobs/103", true],
   ["pause-queue", "/"],
   ["resume-queue", "/"],
+  ["pause-jobs", "/jobs/1"],
+  ["resume-jobs", "/"],
   ["clear-throttle", "/limits"],
   ["reset-limit", "/limits"],
   ["set-throttle", "/limits?name=default&for=5"],

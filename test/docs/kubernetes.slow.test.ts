@@ -50,6 +50,11 @@ const throttleSql = (until: string): string =>
 
 test.each([
   ["is paused", "insert into queue_controls (queue, paused_at) values ('mails', now())", 2],
+  [
+    "has only a paused name",
+    "insert into queue_controls (queue, paused_job) values ('any', 'letter')",
+    2,
+  ],
   ["is throttled", throttleSql("now() + interval '1 hour'"), 2],
   ["is no longer throttled", throttleSql("now()"), 12],
   [

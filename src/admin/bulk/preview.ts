@@ -167,7 +167,8 @@ export async function describeCircumstances(
       ),
     others > 0 ? `${count(others)} failed with other errors.` : [],
     paused.map(
-      (queue) => `The queue "${queue}" is paused, so its jobs will not start until it is resumed.`,
+      ({ kind, name }) =>
+        `The ${kind} "${name}" is paused, so its jobs will not start until it is resumed.`,
     ),
     requeue?.lines ?? [],
   ].flat();

@@ -39,7 +39,9 @@ const ago = (at: Date, now: Date): string => `${formatDuration(Number(now) - Num
 const subject = ({ queue, name }: Subject): Text =>
   name === undefined
     ? richText`Queue ${named(queue)}`
-    : richText`${named(name)} in ${named(queue)}`;
+    : queue === undefined
+      ? richText`Job name ${named(name)}`
+      : richText`${named(name)} in ${named(queue)}`;
 
 const noun = ({ jobs, isAtLeast }: Count): string => (jobs === 1 && !isAtLeast ? "job" : "jobs");
 const total = (sets: readonly JobSet[]): Count => addCounts(sets.map(({ count }) => count));
@@ -95,7 +97,7 @@ const ADVICE_IF_BEHIND =
 
 const ADVICE_IF_UNFINISHED = {
   running: "It is running. If its handler hangs, give the job a timeout.",
-  paused: "Its queue is paused. Resume the queue to start it.",
+  paused: "Its queue or its name is paused. Resume that to start it.",
   snoozed: "Check why its handler keeps snoozing it.",
   queued: "Check what it waits for.",
 } as const;
@@ -113,7 +115,7 @@ const WORDINGS: ByCause<Wording> = {
         },
   paused: (incident, now) => ({
     fact: richText`${subject(incident)} was paused ${ago(incident.since, now)}.${waiting(incident, now)}`,
-    advice: "Resume the queue to start its jobs.",
+    advice: `Resume the ${incident.queue === undefined ? "name" : "queue"} to start its jobs.`,
     ifIntended: "If that is intended, raise pausedAfter.",
   }),
   held: (incident, now) => {

@@ -1,4 +1,5 @@
 /** The cheap reading, which alone raises alarms. They hold no key, tenant or error (ADR 0073). */
+import { listPauses, type Pauses } from "../../admin-shared/pauses.js";
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -11,8 +12,14 @@ import { findCrashingNames } from "../../features/activity/crashing-names.js";
 import { findFailingNames } from "../../features/activity/failing-names.js";
 import { listReadyWaits, type ReadyWait } from "../../features/backlog/ready-waits.js";
 import { hasOutcome, isFailedAndBlocksKey } from "../../row/states.js";
-import { listPausedQueues, type PausedQueue } from "../sql/queue-controls.js";
-import { type Action, type Incident, type ProblemRules, SAMPLE_SIZE, toAlarm } from "./incident.js";
+import {
+  type Action,
+  type Incident,
+  type ProblemRules,
+  SAMPLE_SIZE,
+  toAlarm,
+  toPauseNote,
+} from "./incident.js";
 import { findLateJobs } from "./late-jobs.js";
 import { findOverdueSchedules } from "./overdue-schedules.js";
 import { findUnfinishedJobs } from "./unfinished-jobs.js";
@@ -70,13 +77,12 @@ interface Facts {
   readonly failedRuns: readonly (Job & { readonly schedule: string })[];
 }
 
-export interface CheapReading extends Pick<Facts, "mayReadErrors" | "ungranted"> {
+export interface CheapReading extends Pauses, Pick<Facts, "mayReadErrors" | "ungranted"> {
   /** The time by the database clock. */
   readonly now: Date;
   /** The alarms, and notes on schedules. */
   readonly incidents: readonly Incident[];
   readonly waits: readonly ReadyWait[];
-  readonly pausedQueues: readonly PausedQueue[];
   /** Undefined if the role may not read the statistics. */
   readonly lastHour: readonly StoredActivity[] | undefined;
 }
@@ -90,9 +96,9 @@ export async function findAlarms(
 ): Promise<CheapReading> {
   const { jobs, messages, steps, userSchedules, activity } = tables;
   const names = { jobs, messages, steps, userSchedules, activity };
-  const [[row], pausedQueues] = await Promise.all([
+  const [[row], pauses] = await Promise.all([
     executor.run(READ_PROBLEM_FACTS(tables, names)),
-    listPausedQueues(executor, tables),
+    listPauses(executor, tables),
   ]);
   const facts: Facts = JSON.parse(String(row?.["facts"]));
   const { nowMs, mayReadErrors } = facts;
@@ -102,11 +108,15 @@ export async function findAlarms(
     ungranted.includes(activity)
       ? undefined
       : readActivity(executor, tables, REPORT_PERIODS[period]);
-  const [allWaits, lastHour, lastDay = [], unfinished, overdue] = await Promise.all([
-    listReadyWaits(executor, tables, SAMPLE_SIZE, facts.mayReadMessages),
+  const [waits, lastHour, lastDay = [], unfinished, overdue] = await Promise.all([
+    listReadyWaits(executor, tables, {
+      limit: SAMPLE_SIZE,
+      hasMessages: facts.mayReadMessages,
+      ...pauses,
+    }),
     readPeriod("hour"),
     readPeriod("day"),
-    findUnfinishedJobs(executor, tables, rules.finishMsByQueue, pausedQueues),
+    findUnfinishedJobs(executor, tables, rules.finishMsByQueue, pauses),
     findOverdueSchedules(executor, tables, {
       now,
       lateMs: rules.lateMs,
@@ -114,7 +124,6 @@ export async function findAlarms(
       wantsNotes: reader === "operator",
     }),
   ]);
-  const waits = allWaits.filter((wait) => !pausedQueues.some(({ queue }) => queue === wait.queue));
   const [late, failing] = await Promise.all([
     findLateJobs(executor, tables, rules, { nowMs, waits, lastHour }),
     findFailingJobs(executor, tables, [lastHour ?? [], lastDay], mayReadErrors),
@@ -122,11 +131,9 @@ export async function findAlarms(
   const incidents = [
     ...late,
     ...unfinished.filter((job) => !late.some(({ queue }) => queue === job.queue)),
-    ...pausedQueues
+    ...[...pauses.pausedQueues, ...pauses.pausedJobs]
       .filter(({ pausedAt }) => nowMs - Number(pausedAt) > rules.pausedMs)
-      .map(({ queue, pausedAt: since }) =>
-        toAlarm({ cause: "paused", queue, since }, { command: "resume-queue", target: queue }),
-      ),
+      .map((pause) => ({ ...toPauseNote(pause, []), isAlarm: true })),
     ...facts.blocking.map((job) =>
       toAlarm({ cause: "key_held", ...job }, ...requeueOr("skip", job.id)),
     ),
@@ -139,7 +146,7 @@ export async function findAlarms(
     ),
     ...failing,
   ];
-  return { now, incidents, waits, pausedQueues, lastHour, mayReadErrors, ungranted };
+  return { now, incidents, waits, ...pauses, lastHour, mayReadErrors, ungranted };
 }
 
 export const requeueOr = (command: "skip" | "delete", target: number): readonly Action[] => [

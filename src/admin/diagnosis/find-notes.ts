@@ -4,8 +4,8 @@ import { type HeldUpKey, MAX_COUNTED_JOBS } from "../../features/ordering/admin.
 import type { JobCounts } from "../sql/count-jobs.js";
 import { hasErrored, isDelayed } from "./describe.js";
 import { requeueOr } from "./find-alarms.js";
-import { type Incident, type JobSet, toNote } from "./incident.js";
-import { hasUnreadJobs, selectJobs, widenToBacklogs } from "./job-sets.js";
+import { type Incident, type JobSet, toNote, toPauseNote } from "./incident.js";
+import { hasUnreadJobs, selectDueOfName, selectJobs, widenToBacklogs } from "./job-sets.js";
 import type { Reading } from "./reading.js";
 
 /** A worker with a free slot normally recovers an expired lease within seconds. */
@@ -19,16 +19,17 @@ const selectWaitingJobs = (reading: Reading, names: readonly JobCounts[]): reado
 ];
 
 export function findNotes(reading: Reading): readonly Incident[] {
-  const { now, counts, unserved, pausedQueues, blockedKeys } = reading;
+  const { now, counts, unserved, pausedQueues, pausedJobs, blockedKeys } = reading;
   const served = counts.filter((count) => !unserved.includes(count) && !count.isPaused);
   return [
     ...findUnserved(reading),
-    ...pausedQueues.flatMap(({ queue, pausedAt: since }) => {
-      const names = counts.filter((count) => count.queue === queue);
+    ...pausedQueues.flatMap((pause) => {
+      const names = counts.filter(({ queue }) => queue === pause.queue);
       const jobs = selectWaitingJobs(reading, names);
-      const resume = { command: "resume-queue", target: queue } as const;
-      return jobs.length > 0 ? toNote({ cause: "paused", queue, since }, jobs, resume) : [];
+      return jobs.length > 0 ? toPauseNote(pause, jobs) : [];
     }),
+    // Every view lists the paused queues, but only its note shows a paused name without jobs.
+    ...pausedJobs.map((pause) => toPauseNote(pause, selectDueOfName(reading, pause.name))),
     ...blockedKeys.map((key) => toBlockedKeyNote(key, now)),
     ...served.flatMap((count) => {
       const { queue, name, oldestLostAt: since } = count;

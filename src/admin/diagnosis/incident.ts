@@ -1,5 +1,6 @@
 /** What the health route, `doctor`, `status` and the overview report, as data (ADR 0073). */
 import type { Count } from "../../admin-shared/count.js";
+import type { PausedJobs, PausedQueue } from "../../admin-shared/pauses.js";
 import type { HeldUpKey } from "../../features/ordering/admin.js";
 import type { JobState } from "../../row/types.js";
 import type { JobPhase } from "../state-filters.js";
@@ -22,7 +23,8 @@ type Waits<R> = Omit<Extract<WaitCause, { reason: R }>, "reason">;
 export interface Causes {
   /** `hasHandler`: a live worker has the handler, but serves other queues. */
   readonly unserved: { readonly hasHandler: boolean };
-  readonly paused: OfQueue & Waits<"paused">;
+  /** It has either a queue or a job name. */
+  readonly paused: Waits<"paused">;
   readonly held: OfQueue & Waits<"held">;
   readonly limited: OfQueue & { readonly limit: Extract<WaitCause, { reason: "limited" }> };
   readonly due: OfQueue;
@@ -88,9 +90,9 @@ export interface JobSet {
 export interface Action {
   readonly command:
     | ("requeue" | "skip" | "run-now" | "delete" | "job" | "jobs")
-    | ("resume-queue" | "clear-throttle" | "set-limit")
+    | ("resume-queue" | "resume-jobs" | "clear-throttle" | "set-limit")
     | ("pause-schedule" | "remove-schedule" | "schedules" | "user-schedules");
-  /** The id of a job, or the name of a queue or schedule. */
+  /** The id of a job, or the name of a queue, job or schedule. */
   readonly target?: string | number;
   readonly options?: Readonly<Record<string, string | true | undefined>>;
 }
@@ -128,6 +130,14 @@ export const toNote = (
   jobs: readonly JobSet[],
   ...actions: Action[]
 ): Incident => ({ ...evidence, isAlarm: false, jobs, actions });
+
+export const toResume = (pause: PausedQueue | PausedJobs): Action =>
+  "name" in pause
+    ? { command: "resume-jobs", target: pause.name }
+    : { command: "resume-queue", target: pause.queue };
+
+export const toPauseNote = (pause: PausedQueue | PausedJobs, jobs: readonly JobSet[]): Incident =>
+  toNote({ cause: "paused", ...pause, since: pause.pausedAt }, jobs, toResume(pause));
 
 /** The order of every view. Without any worker, no other remedy helps, so that comes first. */
 export const compareUrgency = (a: Incident, b: Incident): number =>

@@ -10,12 +10,14 @@ type Counted = Pick<QueueCounts, "counts" | "queues">;
 export const hasUnreadJobs = ({ queues }: Counted, queue: string): boolean =>
   queues.some((each) => each.queue === queue && each.names.some(({ due }) => due.isAtLeast));
 
-/** Adds the other names of each queue whose total is known, but not how it divides among them. */
+/** Adds the unpaused names of each queue whose total is known, but not how it divides among them. */
 export const widenToBacklogs = (counted: Counted, names: readonly JobCounts[]): JobCounts[] =>
   counted.counts.filter(
     (each) =>
       names.includes(each) ||
-      (names.some(({ queue }) => queue === each.queue) && hasUnreadJobs(counted, each.queue)),
+      (!each.isPaused &&
+        names.some(({ queue }) => queue === each.queue) &&
+        hasUnreadJobs(counted, each.queue)),
   );
 
 /** Selects the due or lost jobs of `names` with few filters: all queues, whole queues, or names. */
@@ -44,6 +46,16 @@ export function selectJobs(
   });
   const isAll = sets.length > 1 && chosen.length === all.length;
   return isAll ? [toSet(all, {}, addCounts(sets.map(({ count }) => count)))] : sets;
+}
+
+/** Selects the due jobs of one name in all queues. Their backlog may hide those of other names. */
+export function selectDueOfName({ counts, queues }: Counted, name: string): readonly JobSet[] {
+  const isOwn = (each: { readonly name: string }): boolean => each.name === name;
+  const count = addCounts(queues.flatMap(({ names }) => names.filter(isOwn).map(({ due }) => due)));
+  const filter = { status: "queued", phase: "due", name } as const;
+  return count.jobs > 0
+    ? [{ filter, count, oldestDueAt: earliestDueAt(counts.filter(isOwn)) }]
+    : [];
 }
 
 export const earliestDueAt = (counts: readonly Pick<JobSet, "oldestDueAt">[]): Date | null =>

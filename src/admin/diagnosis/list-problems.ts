@@ -17,16 +17,16 @@ export interface Problem {
   /**
    * - `late`: a queue has a job that no worker has taken in time, or that `finishWithinByQueue`
    *   expects to have finished.
-   * - `paused`: a queue has been paused for too long.
+   * - `paused`: a queue or job name has been paused for too long.
    * - `blocked`: a failed job blocks its ordering key.
    * - `schedule`: a schedule has not enqueued its job in time.
    * - `failing`: every recent attempt of a job name has failed, its workers keep dying, or the
    *   latest job of an infrequent schedule has failed.
    */
   readonly kind: "late" | "paused" | "blocked" | "schedule" | "failing";
-  /** Omitted for the kind `schedule`. */
+  /** Omitted for the kind `schedule`, and for a paused job name. */
   readonly queue?: string;
-  /** Omitted for a pause, and for an overdue schedule in code. */
+  /** Omitted for a paused queue, and for an overdue schedule in code. */
   readonly jobName?: string;
   /** The name of a schedule in code. */
   readonly schedule?: string;
@@ -53,7 +53,7 @@ export interface ProblemOptions {
    * starts the time anew. Its problems have the kind `late`. @default none
    */
   readonly finishWithinByQueue?: Readonly<Record<string, Duration>> | undefined;
-  /** How long a queue may stay paused. @default 12 hours */
+  /** How long a queue or job name may stay paused. @default 12 hours */
   readonly pausedAfter?: Duration | undefined;
   /** How long to wait for the database, including the time to connect. @default 5 seconds */
   readonly timeout?: Duration | undefined;

@@ -126,7 +126,6 @@ export async function readWorkers(
     queue,
     name,
     running: 1,
-    isPaused: false,
   }));
   const known = { counts, workers, now };
   const unregisteredRuns = await readUnregisteredRuns(executor, tables, known);

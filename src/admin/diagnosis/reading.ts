@@ -1,5 +1,6 @@
 /** The evidence of the fuller reading, which `doctor`, `status` and the overview share. */
 
+import { findPause } from "../../admin-shared/pauses.js";
 import type { Executor } from "../../db/executor.js";
 import { findHiddenRows, type RowSecurityReport } from "../../db/grants/row-security.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -51,7 +52,10 @@ export async function readQueues(
     findHiddenRows(executor, tables),
     ...OPTIONAL_TABLES.map((table) => canReadTable(executor, tables, table)),
   ]);
-  const { counts } = counted;
+  const counts = counted.counts.map((count) => ({
+    ...count,
+    isPaused: findPause(cheap, count) !== undefined,
+  }));
   const hasBlockedKeys =
     counts.some(({ blocked }) => blocked > 0) ||
     cheap.incidents.some(({ cause }) => cause === "key_held");
@@ -65,6 +69,7 @@ export async function readQueues(
   return {
     ...cheap,
     ...counted,
+    counts,
     rules,
     workers,
     hasWorkers: hasLiveWorker || workerNote !== undefined,

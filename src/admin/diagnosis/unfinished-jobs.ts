@@ -1,4 +1,5 @@
 /** Finds the jobs that have been unfinished for longer than `finishWithinByQueue` allows. */
+import { findPause, type Pauses } from "../../admin-shared/pauses.js";
 import type { Executor } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
@@ -6,8 +7,7 @@ import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { PAYLOAD_INVALID_SINCE_SQL } from "../../features/unreadable/sql.js";
 import { hasLiveLease, isDue, isDueLater, isReady } from "../../row/states.js";
 import { FIRST_DUE_AT_SQL } from "../../row/wait-times.js";
-import type { PausedQueue } from "../sql/queue-controls.js";
-import { type Incident, SAMPLE_SIZE, toAlarm } from "./incident.js";
+import { type Incident, SAMPLE_SIZE, toAlarm, toResume } from "./incident.js";
 
 interface UnfinishedJob {
   readonly queue: string;
@@ -48,7 +48,7 @@ export async function findUnfinishedJobs(
   executor: Executor,
   tables: TableNames,
   maxMsByQueue: ReadonlyMap<string, number>,
-  pausedQueues: readonly PausedQueue[],
+  pauses: Pauses,
 ): Promise<readonly Incident[]> {
   if (maxMsByQueue.size === 0) return [];
   const bounds = JSON.stringify(
@@ -57,14 +57,12 @@ export async function findUnfinishedJobs(
   const rows = await executor.run(LIST_UNFINISHED_JOBS(tables, { bounds }));
   return rows.map((row) => {
     const { isRunning, hasSnoozed, ...job }: UnfinishedJob = JSON.parse(String(row["job"]));
-    const { pausedAt } = pausedQueues.find(({ queue }) => queue === job.queue) ?? {};
-    const waiting = pausedAt ? "paused" : hasSnoozed ? "snoozed" : "queued";
+    const pause = findPause(pauses, job);
+    const waiting = pause ? "paused" : hasSnoozed ? "snoozed" : "queued";
     const state = isRunning ? "running" : waiting;
     return toAlarm(
-      { cause: "unfinished", ...job, state, pausedAt },
-      state === "paused"
-        ? { command: "resume-queue", target: job.queue }
-        : { command: "job", target: job.id },
+      { cause: "unfinished", ...job, state, pausedAt: pause?.pausedAt },
+      pause && !isRunning ? toResume(pause) : { command: "job", target: job.id },
     );
   });
 }

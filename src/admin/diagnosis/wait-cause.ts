@@ -12,6 +12,7 @@ export interface WaitEvidence {
   /** When the jobs are due. Only what lasts beyond that time delays them. @default now */
   readonly dueAt?: Date | undefined;
   readonly pausedAt?: Date | null | undefined;
+  readonly namePausedAt?: Date | null | undefined;
   /** Whether a worker serves the jobs, according to `worker-coverage.ts`. */
   readonly isServed?: boolean | undefined;
   /** The throttles and limits of the queue, and of any of its limit keys. */
@@ -20,7 +21,7 @@ export interface WaitEvidence {
 
 /** Why jobs do not start, named as in `JobReasonCode`. A null `limitKey` is the whole queue. */
 export type WaitCause =
-  | { readonly reason: "paused"; readonly since: Date }
+  | { readonly reason: "paused"; readonly since: Date; readonly isOfName?: true }
   | { readonly reason: "unserved" }
   | { readonly reason: "held"; readonly limitKey: string | null; readonly until: Date }
   | { readonly reason: "limited"; readonly limitKey: string | null; readonly running: Allowance }
@@ -33,9 +34,10 @@ export type WaitCause =
  * is known to delay the jobs but the wait for a free slot.
  */
 export function findWaitCauses(evidence: WaitEvidence): readonly [WaitCause, ...WaitCause[]] {
-  const { now, dueAt = now, pausedAt, isServed, limits = [] } = evidence;
+  const { now, dueAt = now, pausedAt, namePausedAt, isServed, limits = [] } = evidence;
   const causes: WaitCause[] = [];
   if (pausedAt) causes.push({ reason: "paused", since: pausedAt });
+  if (namePausedAt) causes.push({ reason: "paused", since: namePausedAt, isOfName: true });
   if (isServed === false) causes.push({ reason: "unserved" });
   const keys = limits
     .filter(({ limitKey, waiting }) => limitKey !== null && waiting !== 0)

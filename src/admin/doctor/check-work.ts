@@ -23,7 +23,7 @@ const ALARM = hint("problems");
 /** The check and level of each cause. A slow key resolves itself, and hidden rows have checks. */
 const RATINGS: ByCause<Rating | undefined> = {
   unserved: () => ({ level: "error", check: "workers" }),
-  paused: ({ jobs }) => (jobs.length > 0 ? hint("paused_queues") : ALARM),
+  paused: ({ jobs, isAlarm }) => (jobs.length > 0 || !isAlarm ? hint("paused_queues") : ALARM),
   held: ({ limitKey }) => hint(limitKey === null ? "holds" : "backlog"),
   limited: () => hint("backlog"),
   due: () => hint("backlog"),

@@ -233,8 +233,7 @@ function summarizeBacklog(
     [...head, ...found.names, ...estimates].flatMap(({ name }) => name ?? []),
   );
   const counts = [...allNames].map((name): JobCounts => {
-    const isPaused = head.some((each) => each.isPaused);
-    const known = head.find((each) => each.name === name) ?? { ...NO_JOBS, queue, name, isPaused };
+    const known = head.find((each) => each.name === name) ?? { ...NO_JOBS, queue, name };
     const leased = found.names.find((each) => each.name === name);
     if (!leased || leased.running + leased.lost <= known.running + known.lost) return known;
     const { running, lost, firstLeaseEndMs } = leased;
@@ -273,6 +272,7 @@ export const NO_JOBS = {
   unreadable: 0,
   limited: 0,
   isAtLeast: true,
+  isPaused: false,
 } as const;
 
 const sum = <F extends string>(rows: readonly Readonly<Record<F, number>>[], field: F): number =>

@@ -28,7 +28,7 @@ interface JobSubject {
 }
 
 interface NamedSubject {
-  readonly kind: "queue" | "schedule" | "limit" | "throttle";
+  readonly kind: "queue" | "jobs" | "schedule" | "limit" | "throttle";
   readonly name: string;
   /** A limit key, or the key of a user schedule. */
   readonly key: string | null;
@@ -42,12 +42,16 @@ const LOCK_SEEN_JOB = statement(
   from {jobs} where id = $id::bigint for no key update`,
 );
 
-const lockPauseSql = (table: string, condition: string): string =>
-  `select date_part('epoch', paused_at) * 1000::float8 as at from ${table} where ${condition} for no key update`;
+const lockPauseSql = (table: string, condition: string, column = "paused_at"): string =>
+  `select date_part('epoch', ${column}) * 1000::float8 as at from ${table} where ${condition} for no key update`;
 
 const LOCK_SEEN_QUEUE = statement(
   "lock_seen_queue",
   lockPauseSql("{controls}", "queue = $name::text"),
+);
+const LOCK_SEEN_JOB_NAME = statement(
+  "lock_seen_job_name",
+  lockPauseSql("{controls}", "paused_job = $name::text", "job_paused_at"),
 );
 const LOCK_SEEN_SCHEDULE = statement(
   "lock_seen_schedule",
@@ -99,8 +103,9 @@ export async function lockAndReadFacts(
   const { kind, name, key } = subject;
   if (kind === "limit" || kind === "throttle") return readLimitFacts(scope, subject, seen);
   const ofSchedule = key === null ? LOCK_SEEN_SCHEDULE : LOCK_SEEN_USER_SCHEDULE;
-  const row = await readRow(scope, kind === "queue" ? LOCK_SEEN_QUEUE : ofSchedule, { name, key });
-  if (row === undefined) return kind === "queue" ? { pausedAt: null } : {};
+  const lock = { queue: LOCK_SEEN_QUEUE, jobs: LOCK_SEEN_JOB_NAME, schedule: ofSchedule }[kind];
+  const row = await readRow(scope, lock, { name, key });
+  if (row === undefined) return kind === "schedule" ? {} : { pausedAt: null };
   return { pausedAt: epochMsToDateOrNull(row["at"] as number | null) };
 }
 

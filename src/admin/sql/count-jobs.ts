@@ -3,6 +3,7 @@ import type { Executor } from "../../db/executor.js";
 import { pgTextArray, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
+import { PAUSED_NAMES_SQL, PAUSED_QUEUES_SQL } from "../../engine/claim/request.js";
 import { IS_PAYLOAD_INVALID_SQL } from "../../features/unreadable/sql.js";
 import { epochMsToDateOrNull } from "../../row/read.js";
 import {
@@ -55,7 +56,7 @@ export interface JobCounts {
    * may be higher. A job name whose only jobs are old failures may then be missing from the result.
    */
   readonly isAtLeast: boolean;
-  /** Whether the queue is paused. */
+  /** Whether the queue or the job name is paused. */
   readonly isPaused: boolean;
 }
 
@@ -141,7 +142,7 @@ const COUNT_JOBS_SQL = `
       bool_or(has_run and state in ('due', 'scheduled')) as "mayRetry",
       bool_or(bool_or(is_capped)) over (partition by queue)
         or sum(${sumByStateSql("failed")}) over () >= $failed_limit::int::numeric as "isAtLeast",
-      exists (select from {controls} as control where control.queue = counted.queue and paused_at is not null) as "isPaused"
+      queue in (${PAUSED_QUEUES_SQL}) or name in (${PAUSED_NAMES_SQL}) as "isPaused"
     from counted group by queue, name
     order by queue, name
   ) as counts`;

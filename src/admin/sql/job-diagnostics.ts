@@ -52,6 +52,8 @@ export interface JobDiagnostics {
   readonly now: Date;
   /** When the job's queue was paused. Null if it is not paused. */
   readonly pausedAt: Date | null;
+  /** The same for the job's name. */
+  readonly namePausedAt: Date | null;
   /** The live workers that have a handler for the job's name. */
   readonly workers: readonly Pick<StoredWorker, "queues" | "names">[];
   /** Whether such a job has just completed, the only trace of a worker that does not register. */
@@ -106,6 +108,7 @@ const JOB_DIAGNOSTICS_SQL = `
     select ${STORED_JOB_COLUMNS}, error_history -> -1 ->> 'step' as "errorStep", ${DEADLINE_COLUMNS},
       date_part('epoch', statement_timestamp()) * 1000::float8 as now,
       (select date_part('epoch', paused_at) * 1000::float8 from {controls} as control where control.queue = job.queue) as "pausedAt",
+      (select date_part('epoch', job_paused_at) * 1000::float8 from {controls} where paused_job = job.name limit 1) as "namePausedAt",
       (select coalesce(jsonb_agg(distinct jsonb_build_object('queues', queues, 'names', array[job.name])), '[]')
         from {workers} where ${WORKER_IS_ALIVE} and job.name = any(names)) as workers,
       ${isUnfinished("job.")} and (job.queue, job.name) in (${UNEXPLAINED_RUNS_SQL}) as "hasRunLately",
@@ -148,6 +151,7 @@ type Converted =
   | "finishBy"
   | "now"
   | "pausedAt"
+  | "namePausedAt"
   | "limit"
   | "key"
   | "unreadable";
@@ -158,6 +162,7 @@ interface DiagnosticsJson extends Omit<JobDiagnostics, Converted> {
   readonly finishBy: number | string | null;
   readonly now: number;
   readonly pausedAt: number | string | null;
+  readonly namePausedAt: number | string | null;
   readonly limit: LimitUsageJson | null;
   readonly hasKey: boolean;
   readonly unreadable: { readonly since: number; readonly workers: number } | null;
@@ -191,6 +196,7 @@ export async function readJobDiagnostics(
     finishBy: epochMsToDateOrNull(json.finishBy),
     now: epochMsToDate(json.now),
     pausedAt: epochMsToDateOrNull(json.pausedAt),
+    namePausedAt: epochMsToDateOrNull(json.namePausedAt),
     limit: json.limit && parseLimitUsage(json.limit),
     key: keys.get(job.id) ?? null,
     unreadable: json.unreadable && {

@@ -89,6 +89,11 @@ async function countFollowUps(
 /** Grouping costs 3 µs a job, and a few examples are enough to recognize a selection. */
 const MAX_GROUPED_JOBS = 1_000;
 
+const isPausingSql = (marker: string, target: string, column: string): string => `
+  ${marker} is not null and (${target} in (
+    select (select ${column} from {jobs} where id = requested.id limit 1) from unnest((select $ids::text::bigint[])) as requested(id)
+  )) is true`;
+
 const READ_CIRCUMSTANCES = statement(
   "read_circumstances",
   withoutJit(
@@ -105,10 +110,12 @@ const READ_CIRCUMSTANCES = statement(
     )
     select json_build_object(
       'errors', (select coalesce(json_agg(error order by jobs desc, text), '[]') from error),
-      -- The subquery runs only if some queue is paused. IS TRUE keeps IN a hash lookup.
-      'paused', array(select queue from {controls} where $finds_pauses::boolean and paused_at is not null and (queue in (
-        select (select queue from {jobs} where id = requested.id limit 1) from unnest((select $ids::text::bigint[])) as requested(id)
-      )) is true order by queue)
+      -- The subqueries run only if something is paused. IS TRUE keeps IN a hash lookup.
+      'paused', array(
+        select json_build_object('kind', case when paused_job is null then 'queue' else 'job name' end, 'name', coalesce(paused_job, queue))
+        from {controls} where $finds_pauses::boolean and (${isPausingSql("paused_at", "queue", "queue")} or ${isPausingSql("paused_job", "paused_job", "name")})
+        order by paused_job, queue
+      )
     )::text as found`,
     "found",
   ),
@@ -119,8 +126,8 @@ interface Circumstances {
   readonly errors: readonly { readonly text: string; readonly jobs: number }[];
   /** Whether only some of the jobs were grouped. */
   readonly isSample: boolean;
-  /** The paused queues that have one of the jobs. */
-  readonly paused: readonly string[];
+  /** The paused queues and job names that have one of the jobs. */
+  readonly paused: readonly { readonly kind: "queue" | "job name"; readonly name: string }[];
 }
 
 /** Finds nothing for a role that may change jobs, but not read their errors or the pauses. */

@@ -1,18 +1,11 @@
-/** Pauses and resumes queues, and lists the workers. */
+/** Pauses and resumes queues and job names, and lists the workers. */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statements/statement.js";
+import { pgTextArray, readJson, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { NOTIFY_WORKERS_SQL } from "../../engine/listen/sql.js";
 import { WORKER_IS_ALIVE } from "../../enqueue/wake.js";
 import { epochMsToDate } from "../../row/read.js";
 import { isReady } from "../../row/states.js";
-
-/** A paused queue. No worker claims jobs from it. */
-export interface PausedQueue {
-  readonly queue: string;
-  /** When the queue was paused. */
-  readonly pausedAt: Date;
-}
 
 /**
  * The result of `pauseQueue`:
@@ -23,6 +16,17 @@ export interface PausedQueue {
  * - `unchanged`: the queue was already paused.
  */
 export type PauseResult = "paused" | "paused_unknown" | "unchanged";
+
+/** The result of `pauseJobs`. */
+export interface PauseJobsResult {
+  /** As for a queue. `paused_unknown` means that no job definition or worker has this name. */
+  readonly result: PauseResult;
+  /**
+   * The ids of the live workers of 0.14.0 that serve the name, and keep running its jobs. Drains
+   * and workers behind a pooler of that release do so too, but are not listed.
+   */
+  readonly ignoredBy: readonly string[];
+}
 
 /**
  * Selects one unfinished, unblocked job, to test whether a queue is in use. ORDER BY with LIMIT
@@ -51,13 +55,6 @@ const RESUME_QUEUE = statement(
   returning true as changed, ${NOTIFY_WORKERS_SQL} as notified`,
 );
 
-const LIST_PAUSED_QUEUES = statement(
-  "list_paused_queues",
-  `
-  select queue, date_part('epoch', paused_at) * 1000::float8 as at from {controls}
-  where paused_at is not null order by queue`,
-);
-
 /**
  * Pauses a queue. Once the caller's transaction commits, new claims skip the queue. Concurrent
  * calls for the same queue are serialized by its row lock.
@@ -82,13 +79,45 @@ export const resumeQueue = async (
   queue: string,
 ): Promise<boolean> => (await executor.run(RESUME_QUEUE(tables, { queue }))).length > 0;
 
-export async function listPausedQueues(
+/** The rows' keys have the form of an override's, with the empty name that no queue can have. */
+const PAUSE_JOBS = statement(
+  "pause_jobs",
+  `
+  with paused as (
+    insert into {controls} (queue, paused_job, job_paused_at)
+    select array['', name]::text, name, statement_timestamp() from unnest($names::text::text[]) as name
+    on conflict (queue) do nothing returning ${NOTIFY_WORKERS_SQL} as notified
+  )
+  select exists (table paused) as changed, $is_defined::boolean or count(*) > 0 as known,
+    (json_agg(id order by id) filter (where table_format is null and ${WORKER_IS_ALIVE}))::text as older
+  from {workers} where names && $names::text::text[]`,
+);
+
+const RESUME_JOBS = statement(
+  "resume_jobs",
+  `delete from {controls} where paused_job = any($names::text::text[]) returning ${NOTIFY_WORKERS_SQL} as notified`,
+);
+
+/** @param names The present and earlier names of one job. */
+export async function pauseJobs(
   executor: Executor,
   tables: TableNames,
-): Promise<readonly PausedQueue[]> {
-  const rows = await executor.run(LIST_PAUSED_QUEUES(tables));
-  return rows.map(({ queue, at }) => ({ queue: String(queue), pausedAt: new Date(Number(at)) }));
+  names: readonly string[],
+  isDefined: boolean,
+): Promise<PauseJobsResult> {
+  const values = { names: pgTextArray(names), is_defined: isDefined };
+  const [row] = await executor.run(PAUSE_JOBS(tables, values));
+  const paused = row?.["known"] === true ? "paused" : "paused_unknown";
+  const ignoredBy = readJson<string[]>(row?.["older"]) ?? [];
+  return { result: row?.["changed"] === true ? paused : "unchanged", ignoredBy };
 }
+
+export const resumeJobs = async (
+  executor: Executor,
+  tables: TableNames,
+  names: readonly string[],
+): Promise<boolean> =>
+  (await executor.run(RESUME_JOBS(tables, { names: pgTextArray(names) }))).length > 0;
 
 /** A worker in the workers table. Those behind a pooler in transaction mode do not register. */
 export interface StoredWorker {

@@ -1,4 +1,4 @@
-/** The commands that pause and resume queues and schedules, and remove schedules. */
+/** The commands that pause and resume queues, job names and schedules, and remove schedules. */
 
 import type { QueueAdmin } from "../../admin/index.js";
 import { formatUtc, shellQuote } from "../../admin-shared/format.js";
@@ -12,16 +12,17 @@ import {
 } from "../options/schedule-options.js";
 import { toPrintable } from "../terminal/output.js";
 
-/** The result of changing one queue or schedule. */
+/** The result of changing one queue, job name or schedule. */
 interface ChangeResult {
   readonly answer: string;
   readonly text: string;
   readonly isFailure?: boolean;
+  readonly ignoredBy?: readonly string[];
 }
 
-/** A command that changes queues or schedules by name. */
+/** A command that changes queues, jobs or schedules by name. */
 interface ChangeCommand extends Pick<Command, "about" | "examples"> {
-  readonly kind: "queue" | "schedule";
+  readonly kind: "queue" | "name" | "schedule";
   /** Changes one of them. `user` is set if `--key` is given. */
   readonly change: (
     admin: QueueAdmin,
@@ -31,7 +32,7 @@ interface ChangeCommand extends Pick<Command, "about" | "examples"> {
   ) => Promise<ChangeResult>;
 }
 
-/** Defines a command that atomically changes all the named queues or schedules. */
+/** Defines a command that atomically changes all the named queues, jobs or schedules. */
 const defineChangeCommand = ({ kind, change, ...help }: ChangeCommand): Command =>
   defineCommand({
     usage: `<${kind}> …`,
@@ -41,7 +42,8 @@ const defineChangeCommand = ({ kind, change, ...help }: ChangeCommand): Command 
       const user = parseUserScheduleKey(values);
       if (args.length === 0)
         throw new UsageError(`Specify a ${kind}. Example: drizzle-queue ${help.examples[0]}`);
-      const queue = await open();
+      const connection = await open();
+      const queue = kind === "name" ? await connection.withStoredJobs() : connection;
       const results: (ChangeResult & { readonly name: string })[] = [];
       // Use one transaction, so that an error leaves no partial changes.
       await queue.writeTransaction(async (tx) => {
@@ -52,7 +54,9 @@ const defineChangeCommand = ({ kind, change, ...help }: ChangeCommand): Command 
         }
       });
       return {
-        data: { [`${kind}s`]: results.map(({ name, answer }) => ({ name, answer })) },
+        data: {
+          [`${kind}s`]: results.map(({ name, answer, ignoredBy }) => ({ name, answer, ignoredBy })),
+        },
         text: () => results.map(({ name, text }) => toPrintable(`${name}: ${text}`)).join("\n"),
         isFailure: results.some(({ isFailure }) => isFailure),
       };
@@ -90,6 +94,35 @@ export const resumeQueue = defineChangeCommand({
       ? { answer: "resumed", text: `resumed${throttleNote}` }
       : { answer: "unchanged", text: `not paused${throttleNote}` };
   },
+});
+
+export const pauseJobs = defineChangeCommand({
+  kind: "name",
+  about: `Stop workers from claiming jobs with this name, in every queue, until it is resumed.
+Jobs can still be enqueued, and running jobs are not interrupted.`,
+  examples: ["pause-jobs sendMail"],
+  async change(admin, tx, name) {
+    const { result: answer, ignoredBy } = await admin.pauseJobs(tx, name);
+    const text = {
+      paused: "paused",
+      unchanged: "already paused",
+      paused_unknown: `paused, but no worker has this job. Check the spelling. To undo: drizzle-queue resume-jobs ${shellQuote(name)}`,
+    }[answer];
+    if (ignoredBy.length === 0)
+      return { answer, text, ignoredBy, isFailure: answer === "paused_unknown" };
+    const note = `, but these workers of 0.14.0 keep running its jobs: ${ignoredBy.join(", ")}. Upgrade them, or pause the queue.`;
+    return { answer, text: text + note, ignoredBy, isFailure: true };
+  },
+});
+
+export const resumeJobs = defineChangeCommand({
+  kind: "name",
+  about: "Resume a paused job name and wake the workers.",
+  examples: ["resume-jobs sendMail"],
+  change: async (admin, tx, name) =>
+    (await admin.resumeJobs(tx, name))
+      ? { answer: "resumed", text: "resumed" }
+      : { answer: "unchanged", text: "not paused" },
 });
 
 export const pauseSchedule = defineChangeCommand({

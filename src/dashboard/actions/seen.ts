@@ -5,9 +5,21 @@ import type { Subject } from "../../admin/seen/read-facts.js";
 import { formatLimit } from "../../features/limits/admin.js";
 import type { PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
-import { hiddenInput, timeElement } from "../ui/widgets.js";
+import { button, hiddenInput, timeElement } from "../ui/widgets.js";
 
 export const seenInput = (facts: Facts): Markup => hiddenInput("seen", encodeFacts(facts));
+
+/** The button that pauses or resumes a queue or job name. `suffix` follows its verb. */
+export function pauseForm(
+  kind: "queue" | "jobs",
+  name: string,
+  pausedAt: Date | null,
+  suffix = "",
+): Markup {
+  const verb = pausedAt ? "Resume" : "Pause";
+  const label = kind === "queue" ? `${verb} ${name}` : `${verb} all ${name} jobs`;
+  return html`<form method="post">${hiddenInput("name", name)}${seenInput({ pausedAt })}${button(`${verb.toLowerCase()}-${kind}`, verb + suffix, label)}</form>`;
+}
 
 /** Why a form has done nothing. */
 export interface Refusal {

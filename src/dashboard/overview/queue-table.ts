@@ -1,17 +1,20 @@
 /** The table of queues, with their counts and the trend of their backlogs. */
 import { type Count, describeCount } from "../../admin-shared/count.js";
 import { formatDuration } from "../../admin-shared/format.js";
-import { seenInput } from "../actions/seen.js";
+import { pauseForm } from "../actions/seen.js";
 import { COUNTED_JOBS, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
-import { button, DIMMED_ZERO, formatCount, hiddenInput, relativeTime } from "../ui/widgets.js";
+import { DIMMED_ZERO, formatCount, relativeTime } from "../ui/widgets.js";
 import { addCount, formatHistory, parseHistory, toHistoryKey } from "./due-history.js";
 import type { JobTotals, QueueSummary } from "./queue-totals.js";
 import type { Overview } from "./read-overview.js";
 import { renderTrend } from "./trend-cell.js";
 
 interface TableOptions
-  extends Pick<Overview, "queues" | "reader" | "finished" | "throttles" | "hasActivity"> {
+  extends Pick<
+    Overview,
+    "queues" | "reader" | "finished" | "throttles" | "hasActivity" | "pausedJobs"
+  > {
   /** Whether each job name gets a row below its queue. */
   readonly showsNames: boolean;
 }
@@ -51,7 +54,7 @@ ${rows}
 function queueRows(
   request: PageRequest,
   summary: QueueSummary,
-  { showsNames, finished, throttles, hasActivity }: TableOptions,
+  { showsNames, finished, throttles, hasActivity, pausedJobs }: TableOptions,
   trend: HtmlValue,
 ): Markup {
   const { mayAct } = request;
@@ -68,39 +71,43 @@ function queueRows(
     const jobs = matching.reduce((sum, each) => sum + each.jobs, 0);
     return hasActivity && (jobs === 0 ? DIMMED_ZERO : formatCount(jobs));
   };
+  const pauseOf = (name: string): Date | null =>
+    pausedJobs.find((each) => each.name === name)?.pausedAt ?? null;
   const nameRows = (showsNames && !only ? names : []).map(
-    (tally) => html`<tr class="part">
-<th scope="row">${tally.name}</th>
-${jobCountCells(request, tally, { queue, name: tally.name, isPaused })}
-<td class="wide">${countFinished(tally.name)}</td><td class="change"></td>${mayAct && html`<td></td>`}
+    ({ name, ...tally }) => html`<tr class="part">
+<th scope="row">${name}${pausedBadge(request, pauseOf(name))}</th>
+${jobCountCells(request, tally, { queue, name, isPaused })}
+<td class="wide">${countFinished(name)}</td><td class="change"></td>${mayAct && html`<td>${pauseForm("jobs", name, pauseOf(name))}</td>`}
 </tr>`,
   );
   return html`<tbody>
 <tr>
-<th scope="row">${queue}${only && html` <small class="only">${only.name}</small>`}\
+<th scope="row">${queue}${only && onlyName(only.name, pauseOf(only.name))}\
 ${holdBadges(request, summary, throttles)}\
 ${hasNoWorker && html`<small class="bad narrow">no worker</small>`}</th>
 ${jobCountCells(request, { ...summary, workers, hasNoWorker }, { queue, isPaused })}
-<td class="wide">${countFinished()}</td><td class="change">${trend}</td>${mayAct && html`<td>${pauseForm(summary)}</td>`}
+<td class="wide">${countFinished()}</td><td class="change">${trend}</td>${mayAct && html`<td>${pauseForm("queue", queue, pausedAt)}</td>`}
 </tr>
 ${nameRows}
 </tbody>`;
 }
 
+const onlyName = (name: string, pausedAt: Date | null): Markup =>
+  html` <small class="only">${name}${pausedAt && " (paused)"}</small>`;
+
+const pausedBadge = ({ now }: PageRequest, pausedAt: Date | null): HtmlValue =>
+  pausedAt &&
+  html` <span class="badge paused">paused</span> <small>${relativeTime(pausedAt, now)}</small>`;
+
 function holdBadges(
-  { paths, now }: PageRequest,
+  request: PageRequest,
   { queue, pausedAt }: QueueSummary,
   throttles: TableOptions["throttles"],
 ): Markup {
   const held = throttles.filter((each) => each.queue === queue);
   const throttle = held.some(({ limitKey }) => limitKey === null) ? "throttled" : "keys throttled";
-  return html`${pausedAt && html` <span class="badge paused">paused</span> <small>${relativeTime(pausedAt, now)}</small>`}\
-${held.length > 0 && html` <a class="badge paused" href="${paths.to({ page: "limits" })}">${throttle}</a>`}`;
-}
-
-function pauseForm({ queue, pausedAt }: QueueSummary): Markup {
-  const [action, label] = pausedAt ? ["resume-queue", "Resume"] : ["pause-queue", "Pause"];
-  return html`<form method="post">${hiddenInput("name", queue)}${seenInput({ pausedAt })}${button(action, label, `${label} ${queue}`)}</form>`;
+  return html`${pausedBadge(request, pausedAt)}\
+${held.length > 0 && html` <a class="badge paused" href="${request.paths.to({ page: "limits" })}">${throttle}</a>`}`;
 }
 
 /** The queue and job name of a row. */

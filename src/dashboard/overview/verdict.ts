@@ -44,6 +44,7 @@ const BUTTONS: Partial<Record<Action["command"], string>> = {
   skip: "Skip",
   "run-now": "Run now",
   "resume-queue": "Resume",
+  "resume-jobs": "Resume",
   "clear-throttle": "Clear throttle",
   "pause-schedule": "Pause",
 };

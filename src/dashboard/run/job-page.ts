@@ -14,7 +14,7 @@ import { toSanitizedJson } from "../../admin-shared/json-text.js";
 import type { JobState } from "../../row/types.js";
 import { ASK_FIELD } from "../actions/requeue-forms.js";
 import { rescheduleForm } from "../actions/reschedule-form.js";
-import { seenInput } from "../actions/seen.js";
+import { pauseForm, seenInput } from "../actions/seen.js";
 import { editPayloadHint, editPayloadLink } from "../forms/edit-payload-form.js";
 import { enqueueAgainLink } from "../forms/enqueue-form.js";
 import { sendLinks } from "../forms/send-form.js";
@@ -53,6 +53,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
   const isStarted = hasStarted(job, steps);
   const editLink = mayRerun && editPayloadLink(request, job, isStarted);
   const tenant = (await getJobTenants(request.db, request.appQueue, [id])).get(id);
+  const pause = await pauseNameForm(request, name);
   const fields = [
     ...getJobFields(withChildJobProgress(job, steps), parent, now),
     ...(tenant === undefined ? [] : [{ name: "tenant", text: tenant }]),
@@ -67,7 +68,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
 <h1>${name} <small>#${id}</small> ${badge(status)}</h1>
 ${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${renderSentence(request, text)}</p>`)}
 ${editPayloadHint(request, job, isStarted, parent?.id)}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
-${request.mayAct && actionButtons(job, steps, reasons, editLink)}${optInForm(request, job, isStarted)}</div>
+${request.mayAct && actionButtons(job, steps, reasons, editLink)}${optInForm(request, job, isStarted)}${pause}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>
 ${renderWaterfall(request, { job, ...timeline, lines: output.log, renderAction })}
 ${mayHaveDroppedErrors(job) && html`<p class="none">Only the last 10 failed attempts are kept.</p>`}
@@ -75,6 +76,12 @@ ${outputAndLogSections(request, output)}
 ${payloadSections(request, job)}
 ${collapsibleSection("Details", html`<dl class="facts">${fieldList(request, otherFields)}</dl>`)}`,
   };
+}
+
+async function pauseNameForm({ mayAct, admin, db }: PageRequest, name: string): Promise<HtmlValue> {
+  if (!mayAct) return undefined;
+  const pause = (await admin.listPausedJobs(db)).find((each) => each.name === name);
+  return pauseForm("jobs", name, pause?.pausedAt ?? null, ` all ${name} jobs`);
 }
 
 /** The job attributes shown above the timeline. The others go under "Details". */

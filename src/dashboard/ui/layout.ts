@@ -133,7 +133,11 @@ const RESULT_MESSAGES: ReadonlyMap<string, string> = new Map([
     "this form was already submitted, and its action was still running or had failed. Reload this page, and if it had no effect, start again",
   ],
   ["paused", "paused"],
-  ["paused_unknown", "paused, but no job or worker uses this queue"],
+  ["paused_unknown", "paused, but no job or worker uses this name"],
+  [
+    "pause_ignored",
+    "paused, but workers of 0.14.0 keep running these jobs. Upgrade them, or pause the queue",
+  ],
   ["resumed", "resumed"],
   ["hold_ended", "no longer throttled"],
   ["throttled", "throttled"],

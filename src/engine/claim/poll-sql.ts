@@ -21,7 +21,8 @@ const LOOKAHEAD_END_SQL = "statement_timestamp() + $horizon_ms::float8 * interva
  *    lease.
  *
  * The query reads each queue from its start and ignores queue limits. It may therefore report an
- * unclaimable job, but never misses a claimable one.
+ * unclaimable job, but never misses a claimable one. It also reports a job whose name is paused:
+ * skipping those would read all of them, whereas the claim that follows starts past them.
  */
 const POLL = statement(
   "poll",

@@ -141,6 +141,14 @@ export const firstQueue = ({ queueCursors }: ClaimRequest): string | undefined =
 
 export const PAUSED_QUEUES_SQL = "select queue from {controls} where paused_at is not null";
 
+export const PAUSED_NAMES_SQL = "select paused_job from {controls} where paused_job is not null";
+
+/** Selects the job names in `$names` that are not paused. */
+export const UNPAUSED_NAMES_SQL = `select name from unnest($names::text::text[]) as name where name <> all(array(${PAUSED_NAMES_SQL}))`;
+
+/** SQL for a JSON array of the job names in `$names` that are paused. Null if none is. */
+export const PAUSED_NAMES_JSON = `(select json_agg(paused_job) from (${PAUSED_NAMES_SQL}) as pause where paused_job = any($names::text::text[]))`;
+
 /**
  * Selects the throttled queues. A handler can throttle its queue by snoozing its job, and claims
  * skip the queue until that snooze ends (`settle/throttle-sql.ts`).

@@ -89,6 +89,8 @@ export interface ClaimResult {
    * this.
    */
   readonly paused: readonly string[] | undefined;
+  /** The paused job names that were skipped. Null if there are none. Undefined if not reported. */
+  readonly pausedNames?: readonly string[] | null;
   /**
    * The queues that were skipped because a handler throttled them with `SnoozeJob`.
    *

@@ -57,6 +57,7 @@ export function createScanCursors(queues: readonly string[]) {
     },
     /** All (queue, priority) pairs, in a fixed order. */
     pairs: (): readonly QueuePriority[] => buildPairs(queues),
+    reset: (): void => cursors.clear(),
     /** Advances the cursors from the result of a claim over `pairs`. */
     onResult(pairs: readonly QueuePriority[], result: ClaimResult): void {
       const claimed = lastJobPerPriority(jobsClaimedInOrder(result));
@@ -67,6 +68,8 @@ export function createScanCursors(queues: readonly string[]) {
       const upperBound = maxCursorPosition(result);
       for (const [index, pair] of pairs.entries()) {
         const id = queuePriorityKey(pair);
+        // The claim was sent before a reset.
+        if (pair.cursor !== null && !cursors.has(id)) continue;
         if (pair.cursor !== null && pair.cursor.atUs > result.nowUs + CLOCK_ROLLBACK_LIMIT_US) {
           cursors.delete(id);
           continue;

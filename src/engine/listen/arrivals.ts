@@ -1,6 +1,7 @@
-/** Tracks the rate at which jobs arrive, and which of a worker's queues are paused. */
+/** Tracks the rate at which jobs arrive, and which of a worker's queues and names are paused. */
 import type { Emit } from "../../base/events.js";
 import { monotonicMs } from "../../base/time.js";
+import type { ClaimResult } from "../claim/result.js";
 
 /** The job identified by a NOTIFY payload. */
 export interface NotifiedJob {
@@ -83,12 +84,12 @@ export function createArrivalRate(now: () => number = monotonicMs) {
   };
 }
 
-/** A worker's cached view of which of its queues are paused. */
+/** A worker's cached view of which of its queues and job names are paused. */
 export type PausedQueues = ReturnType<typeof createPausedQueues>;
 
 export interface PauseChanges {
-  /** The newly paused queues, whose prefetched jobs must not start. */
-  readonly paused: ReadonlySet<string>;
+  /** Whether a queue or job name is newly paused, so that its prefetched jobs must not start. */
+  readonly hasPaused: boolean;
   readonly hasResumed: boolean;
 }
 
@@ -98,31 +99,42 @@ export interface PausedQueuesOptions {
   readonly emit: Emit;
 }
 
-/** Tracks which of the worker's queues are paused. Assumes none until the first claim returns. */
+/** Tracks the worker's pauses. Assumes none until the first claim returns. */
 export function createPausedQueues({ workerId, queues, emit }: PausedQueuesOptions) {
   let paused: ReadonlySet<string> = new Set();
+  let names: readonly string[] = [];
   let updatedAtMs = -Infinity;
+  const emitAll = (type: "queue.paused" | "queue.resumed", changed: readonly string[]): void => {
+    for (const queue of changed) emit?.({ type, workerId, queue });
+  };
   return {
-    /** Records which of `checkedQueues` are paused, according to a statement sent at `sentAtMs`. */
+    /** Records which names and `checkedQueues` are paused, by a statement sent at `sentAtMs`. */
     update(
-      reportedPaused: readonly string[],
+      report: Pick<ClaimResult, "paused" | "pausedNames">,
       sentAtMs: number,
       checkedQueues: readonly string[] = queues,
     ): PauseChanges {
+      const { paused: reportedPaused, pausedNames = names } = report;
       // Claims, scans and heartbeats run concurrently, so ignore a result that is older than the
       // latest one.
-      if (sentAtMs < updatedAtMs) return { paused: new Set(), hasResumed: false };
+      if (reportedPaused === undefined || sentAtMs < updatedAtMs)
+        return { hasPaused: false, hasResumed: false };
       updatedAtMs = sentAtMs;
-      const before = paused;
+      const [before, namesBefore] = [paused, names];
+      names = pausedNames ?? [];
       const unchecked = [...before].filter((queue) => !checkedQueues.includes(queue));
       paused = new Set([...reportedPaused, ...unchecked]);
-      const newlyPaused = new Set(reportedPaused.filter((queue) => !before.has(queue)));
+      const newlyPaused = reportedPaused.filter((queue) => !before.has(queue));
       const resumed = [...before].filter((queue) => !paused.has(queue));
-      for (const queue of newlyPaused) emit?.({ type: "queue.paused", workerId, queue });
-      for (const queue of resumed) emit?.({ type: "queue.resumed", workerId, queue });
-      return { paused: newlyPaused, hasResumed: resumed.length > 0 };
+      emitAll("queue.paused", newlyPaused);
+      emitAll("queue.resumed", resumed);
+      return {
+        hasPaused: newlyPaused.length > 0 || names.some((name) => !namesBefore.includes(name)),
+        hasResumed: resumed.length > 0 || namesBefore.some((name) => !names.includes(name)),
+      };
     },
-    isPaused: (queue: string): boolean => paused.has(queue),
+    isPaused: (queue: string, name = ""): boolean => paused.has(queue) || names.includes(name),
+    hasPausedNames: (): boolean => names.length > 0,
     unpaused: (): readonly string[] => queues.filter((queue) => !paused.has(queue)),
   };
 }

@@ -2,16 +2,17 @@ import type { Executor } from "../../db/executor.js";
 import { pgTextArray, readJson, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { WORKER_IS_ALIVE } from "../../enqueue/wake.js";
+import { PAUSED_NAMES_JSON } from "../claim/request.js";
 
 /**
- * The NOTIFY payload broadcast when a queue is paused or resumed, a limit changes, or a throttle is
- * lifted.
+ * The NOTIFY payload broadcast when a queue or job name is paused or resumed, a limit changes, or a
+ * throttle is lifted.
  */
 export const QUEUE_CHANGED_PAYLOAD = "controls";
 
 /**
  * Broadcasts `QUEUE_CHANGED_PAYLOAD` if any worker is alive. Workers then poll, and release the
- * prefetched jobs of paused queues.
+ * prefetched jobs that are paused.
  */
 export const NOTIFY_WORKERS_SQL = `(select count(pg_notify('{channel}', '${QUEUE_CHANGED_PAYLOAD}')) from (select from {workers} where ${WORKER_IS_ALIVE} limit 1) as worker)`;
 
@@ -56,6 +57,7 @@ export interface RegistrationResult {
   readonly isListening: boolean;
   /** The paused queues among those that the worker serves. */
   readonly paused: readonly string[];
+  readonly pausedNames?: readonly string[];
 }
 
 const REGISTER = statement(
@@ -66,7 +68,8 @@ const REGISTER = statement(
     $waiting::boolean, statement_timestamp(), statement_timestamp(), 7)
   on conflict (id) do update set waiting = excluded.waiting, seen_at = excluded.seen_at
   returning exists (select from pg_listening_channels() as channel where channel = $channel) as is_listening,
-    (select json_agg(queue)::text from {controls} where paused_at is not null and queue = any($queues::text::text[])) as paused`,
+    (select json_agg(queue)::text from {controls} where paused_at is not null and queue = any($queues::text::text[])) as paused,
+    ${PAUSED_NAMES_JSON}::text as names`,
 );
 
 const UNREGISTER = statement("unregister", "delete from {workers} where id = $worker");
@@ -101,7 +104,8 @@ export const workerRegistry = (tables: TableNames) => ({
     };
     const [row] = await executor.run(REGISTER(tables, values));
     const paused = readJson<string[]>(row?.["paused"]) ?? [];
-    return { isListening: row?.["is_listening"] === true, paused };
+    const pausedNames = readJson<string[]>(row?.["names"]) ?? [];
+    return { isListening: row?.["is_listening"] === true, paused, pausedNames };
   },
   unregister: async (executor: Executor, worker: string): Promise<void> =>
     void (await executor.run(UNREGISTER(tables, { worker }))),

@@ -124,9 +124,11 @@ export function createWakeUpListener(
     else if (payload.startsWith(payloadPrefix)) {
       const end = payload.indexOf(" ", payloadPrefix.length);
       const queue = payload.slice(end + 1);
-      // No claim returns a paused queue's jobs, but a stream of them must turn notifications off too.
-      if (pauses.isPaused(queue)) arrivals.observe(1);
-      else wake({ id: Number(payload.slice(payloadPrefix.length, end)), queue });
+      // No claim returns paused jobs, but a stream of them must turn notifications off too. The
+      // payload has no name, so any job may be one of a paused name.
+      if (pauses.isPaused(queue) || pauses.hasPausedNames()) arrivals.observe(1);
+      if (!pauses.isPaused(queue))
+        wake({ id: Number(payload.slice(payloadPrefix.length, end)), queue });
     } else if (payload === QUEUE_CHANGED_PAYLOAD) {
       isOutdated = true;
       poll();
@@ -148,7 +150,7 @@ export function createWakeUpListener(
     const sentAtMs = monotonicMs();
     isOutdated = false;
     const result = await registry.register(connection, { ...registration, isWaiting: shouldWait });
-    loops.updatePauses(result.paused, sentAtMs);
+    loops.updatePauses(result, sentAtMs);
     if (!result.isListening) {
       isListening = false;
       throw new Error("The session is no longer listening.");

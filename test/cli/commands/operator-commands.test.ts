@@ -39,7 +39,7 @@ test.each(COMMANDS.map(({ name }) => name))("%s --help prints its usage", async 
 });
 
 test.each([
-  ["pause", "Did you mean pause-queue or pause-schedule?"],
+  ["pause", "Did you mean pause-queue or pause-jobs or pause-schedule?"],
   ["status --verbose", "For usage, run: drizzle-queue status --help"],
   ["cancel --name a --name b", "--name was given different values"],
   ["update 1 --priority high", "a --priority from 0 to 9"],

@@ -93,6 +93,8 @@ const ARGUMENTS: Readonly<Record<string, readonly string[]>> = {
   "run-now": ["1"],
   "pause-queue": ["default"],
   "resume-queue": ["paused"],
+  "pause-jobs": ["mail"],
+  "resume-jobs": ["mail"],
   "set-limit": ["llm --running 2"],
   "reset-limit": ["llm"],
   "set-throttle": ["llm --for 1h"],

@@ -6,6 +6,7 @@ import { durableFunctions } from "./topics/durable-functions.js";
 import { inheritedRetention } from "./topics/inherited-retention.js";
 import { jobStates } from "./topics/job-states.js";
 import { keyRounds } from "./topics/key-rounds.js";
+import { pausedNames } from "./topics/paused-names.js";
 import { plans } from "./topics/plans.js";
 import { postponedJobs } from "./topics/postponed-jobs.js";
 import { retriedSteps } from "./topics/retried-steps.js";
@@ -34,5 +35,6 @@ export const TOPICS: readonly Topic[] = [
   postponedJobs,
   throttles,
   waitTimes,
+  pausedNames,
   retriedSteps,
 ];

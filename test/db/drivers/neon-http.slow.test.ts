@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import type { drizzle as Drizzle } from "drizzle-orm/node-postgres";
 import { createQueue, defineJob, defineJobs } from "drizzle-queue";
+import { createAdmin } from "drizzle-queue/admin";
 import { createWorker } from "drizzle-queue/worker";
 import type pg from "pg";
 import { afterAll, beforeAll, expect, test } from "vitest";
@@ -72,6 +73,13 @@ test("enqueueNow works on Neon's HTTP driver and deduplicates by idempotency key
   });
   const { rows } = await database.pool.query("select payload from queue_jobs");
   expect(rows).toEqual([{ payload: { n: 1 } }]);
+});
+
+test("a job name can be paused and resumed on Neon's HTTP driver", async () => {
+  const admin = createAdmin({ queue });
+  expect(await admin.pauseJobs(db, "work")).toEqual({ result: "paused", ignoredBy: [] });
+  expect(await admin.listPausedJobs(db)).toEqual([{ name: "work", pausedAt: expect.any(Date) }]);
+  expect(await admin.resumeJobs(db, "work")).toBe(true);
 });
 
 test("transactions and workers throw a clear error on Neon's HTTP driver", async () => {

@@ -275,6 +275,8 @@ test("the operator role pauses, changes limits, runs a schedule, deletes and era
   await drain(owner);
   expect(await admin.pauseQueue(db, "default")).toBe("paused");
   expect(await admin.resumeQueue(db, "default")).toBe(true);
+  expect(await admin.pauseJobs(db, "fair")).toMatchObject({ result: "paused" });
+  expect(await admin.resumeJobs(db, "fair")).toBe(true);
   expect(await admin.pauseSchedule(db, "yearly")).toBe("paused");
   await admin.setLimit(db, { queue: "fair", limitKey: "acme" }, { running: 2 });
   expect(await admin.listOverrides(db)).toHaveLength(1);

@@ -255,6 +255,8 @@ async function operate(app: App): Promise<void> {
   expect(await admin.requeue(db, failing.id, { payload: `failing-${text}` })).toBe("requeued");
   expect(await admin.pauseQueue(db, "default")).toBe("paused");
   expect(await admin.resumeQueue(db, "default")).toBe(true);
+  expect(await admin.pauseJobs(db, "alert")).toMatchObject({ result: "paused" });
+  expect(await admin.resumeJobs(db, "alert")).toBe(true);
   await admin.setLimit(db, { queue: "limited", limitKey: tenant }, { running: 2 });
   const held = { queue: "limited", limitKey: text };
   const { until } = await admin.setThrottle(db, held, { duration: { days: 30 } });

@@ -122,6 +122,7 @@ const CHANGES = Object.entries<
   updateJob: (tx, { queued }) => admin.updateJob(tx, queued, { payload: "new" }),
   deleteJob: (tx, { cancelled }) => admin.deleteJob(tx, cancelled),
   eraseTenant: (tx) => admin.eraseTenant(tx, "acme"),
+  pauseJobs: (tx) => admin.pauseJobs(tx, "plain"),
   resumeUserSchedule: (tx) => admin.resumeUserSchedule(tx, { name: "plain", key: "paused" }),
   schedule: (tx) => queue.schedule(tx, "plain", "", { key: "new", cron: CRON }),
   unschedule: (tx) => queue.unschedule(tx, "plain", { key: "active" }),

@@ -51,6 +51,8 @@ const WRITES: Readonly<Record<string, (tx: Tx) => Promise<unknown>>> = {
   deleteJob: (tx) => admin.deleteJob(tx, 1),
   pauseQueue: (tx) => admin.pauseQueue(tx, "default"),
   resumeQueue: (tx) => admin.resumeQueue(tx, "default"),
+  pauseJobs: (tx) => admin.pauseJobs(tx, "plain"),
+  resumeJobs: (tx) => admin.resumeJobs(tx, "plain"),
   pauseSchedule: (tx) => admin.pauseSchedule(tx, "a"),
   resumeSchedule: (tx) => admin.resumeSchedule(tx, "a"),
   pauseUserSchedule: (tx) => admin.pauseUserSchedule(tx, { name: "plain", key: "a" }),

@@ -21,6 +21,7 @@ const READ_ONLY_METHODS = [
   "listJournal",
   "listOpenChildren",
   "listOverrides",
+  "listPausedJobs",
   "listPausedQueues",
   "listProblems",
   "listSaturatedKeys",

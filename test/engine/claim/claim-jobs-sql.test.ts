@@ -1,4 +1,4 @@
-import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
 import { tableNames } from "../../../src/db/table-names.js";
 import { createScanCursors } from "../../../src/engine/claim/scan-cursors.js";
 import type { TestDatabase } from "../../support/database.js";
@@ -77,6 +77,14 @@ describe.each([
     const queueCursors = createScanCursors(["held", "default"]).nextPairs();
     const { jobs } = await claim({ ...(await getOverrides()), queueCursors });
     expect(jobs).toMatchObject([{ queue: "default" }]);
+  });
+
+  test("skips a paused job name, and asks for no other claim", async () => {
+    await seedJobs(2, 5);
+    const { pool } = database;
+    await pool.query("insert into queue_controls (queue, paused_job) values ('any', 'report')");
+    onTestFinished(async () => void (await pool.query("delete from queue_controls")));
+    expect(await claim(await getOverrides())).toMatchObject({ jobs: [], needsAnotherClaim: false });
   });
 
   test("skips job names that the worker does not handle", async () => {

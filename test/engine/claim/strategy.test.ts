@@ -42,6 +42,39 @@ describe("a claim strategy that polls once a minute", () => {
     expect(strategy.nextMs(capacity)).toBeGreaterThanOrEqual(60_000);
   });
 
+  test.each([
+    { pausedNames: null, tookMs: 20, nextScanS: 2 },
+    { pausedNames: ["mail"], tookMs: 1, nextScanS: 2 },
+    { pausedNames: ["mail"], tookMs: 20, nextScanS: 12 },
+    { pausedNames: ["mail"], tookMs: 100, nextScanS: 32 },
+  ])(
+    "with the paused names $pausedNames, repeats a full scan of $tookMs ms after $nextScanS s",
+    ({ nextScanS, ...result }) => {
+      const strategy = createStrategy(["default"], false, { pollIntervalMs: 1_000 });
+      claim(strategy, 0, claimResult(result));
+      let seconds = 2;
+      while (claim(strategy, seconds * 1_000, claimResult({ ...result, tookMs: 1 })) !== null)
+        seconds += 2;
+      expect(seconds).toBe(nextScanS);
+    },
+  );
+
+  test("reads from the start once a name is resumed, despite a claim that was in flight", () => {
+    const strategy = createStrategy();
+    const hasCursors = (): boolean => strategy.pairs().some(({ cursor }) => cursor !== null);
+    claim(strategy, 0, claimResult({ pausedNames: ["mail"] }));
+    strategy.wake();
+    claim(strategy, 2, claimResult({ pausedNames: ["mail", "report"] }));
+    expect(hasCursors()).toBe(true);
+    const resumed = claimResult({ pausedNames: ["report"] });
+    const inFlight = strategy.next(100_000, capacity);
+    strategy.wake();
+    claim(strategy, 100_001, resumed);
+    if (inFlight === undefined) throw new Error("No claim was due.");
+    strategy.onResult(inFlight, resumed, 100_003);
+    expect(hasCursors()).toBe(false);
+  });
+
   test("claims again if a wake-up arrives while a claim is in flight", () => {
     const strategy = createStrategy();
     const request = strategy.next(0, capacity);

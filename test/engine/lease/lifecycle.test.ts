@@ -59,11 +59,27 @@ test("leaves a job without a definition alone", () => {
 test("releases the unstarted jobs of a paused queue, including those of a late claim", () => {
   const { lifecycle, context, claimAll, settle } = simulateWorker();
   claimAll([...manyJobs(3), { id: 4, queue: "other" }]);
-  lifecycle.releaseUnstarted(context.pauses.update(["default"], 0).paused);
+  context.pauses.update({ paused: ["default"] }, 0);
+  lifecycle.releasePaused();
   claimAll([{ id: 5 }]);
   expect(settle()).toEqual(["3 release", "5 release"]);
   expect(lifecycle.releasedIds().length).toBe(0);
 });
+
+test.each([
+  { pausedNames: ["report"], released: ["3 release", "5 release"] },
+  { pausedNames: ["other"], released: [] },
+])(
+  "releases the unstarted jobs only if $pausedNames has their name",
+  ({ pausedNames, released }) => {
+    const { lifecycle, context, claimAll, settle } = simulateWorker();
+    claimAll(manyJobs(3));
+    context.pauses.update({ paused: [], pausedNames }, 0);
+    lifecycle.releasePaused();
+    claimAll([{ id: 5 }]);
+    expect(settle()).toEqual(released);
+  },
+);
 
 test("neither claims nor starts jobs while no transaction can begin", () => {
   const pool = { isAvailable: () => false } as WorkerContext["pool"];

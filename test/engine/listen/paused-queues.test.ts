@@ -15,31 +15,46 @@ function createTestPauses() {
 
 test("emits queue.paused and queue.resumed once per change", () => {
   const { pauses, events } = createTestPauses();
-  pauses.update([], 0);
-  expect(pauses.update(["mails"], 1)).toEqual({ paused: new Set(["mails"]), hasResumed: false });
-  expect(pauses.update(["mails"], 2)).toEqual({ paused: new Set(), hasResumed: false });
+  pauses.update({ paused: [] }, 0);
+  expect(pauses.update({ paused: ["mails"] }, 1)).toEqual({ hasPaused: true, hasResumed: false });
+  expect(pauses.update({ paused: ["mails"] }, 2)).toEqual({ hasPaused: false, hasResumed: false });
   expect(events).toEqual(["queue.paused mails"]);
   expect([pauses.isPaused("mails"), pauses.unpaused()]).toEqual([true, ["reports"]]);
-  expect(pauses.update(["reports"], 3)).toEqual({ paused: new Set(["reports"]), hasResumed: true });
+  expect(pauses.update({ paused: ["reports"] }, 3)).toEqual({ hasPaused: true, hasResumed: true });
   expect(events.slice(1)).toEqual(["queue.paused reports", "queue.resumed mails"]);
   expect(pauses.unpaused()).toEqual(["mails"]);
 });
 
 test("ignores a stale pause state that arrives out of order", () => {
   const { pauses, events } = createTestPauses();
-  pauses.update(["mails"], 5);
-  pauses.update([], 4);
+  pauses.update({ paused: ["mails"] }, 5);
+  pauses.update({ paused: [] }, 4);
   expect(pauses.isPaused("mails")).toBe(true);
   expect(events).toHaveLength(1);
-  pauses.update([], 5);
+  pauses.update({ paused: [] }, 5);
   expect(pauses.isPaused("mails")).toBe(false);
 });
 
 test("refreshing the pause state of some queues leaves that of the other queues unchanged", () => {
   const { pauses, events } = createTestPauses();
-  pauses.update(["mails"], 1);
-  pauses.update([], 2, ["reports"]);
+  pauses.update({ paused: ["mails"] }, 1);
+  pauses.update({ paused: [] }, 2, ["reports"]);
   expect([pauses.isPaused("mails"), events.length]).toEqual([true, 1]);
-  pauses.update([], 3, ["mails"]);
+  pauses.update({ paused: [] }, 3, ["mails"]);
   expect(pauses.isPaused("mails")).toBe(false);
+});
+
+test.each([
+  { pausedNames: ["a"], hasPaused: false, hasResumed: false, isPaused: true },
+  { pausedNames: ["a", "b"], hasPaused: true, hasResumed: false, isPaused: true },
+  { pausedNames: ["b"], hasPaused: true, hasResumed: true, isPaused: false },
+  { pausedNames: null, hasPaused: false, hasResumed: true, isPaused: false },
+  // A poll does not report names.
+  { pausedNames: undefined, hasPaused: false, hasResumed: false, isPaused: true },
+])("compares the paused name a with $pausedNames", ({ pausedNames, isPaused, ...changes }) => {
+  const { pauses } = createTestPauses();
+  pauses.update({ paused: [], pausedNames: ["a"] }, 1);
+  const report = { paused: [], ...(pausedNames !== undefined && { pausedNames }) };
+  expect(pauses.update(report, 2)).toEqual(changes);
+  expect([pauses.isPaused("mails", "a"), pauses.isPaused("mails", "c")]).toEqual([isPaused, false]);
 });

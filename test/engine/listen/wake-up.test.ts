@@ -134,3 +134,17 @@ test("a worker stays registered for a paused queue, and turns notifications off 
   await vi.advanceTimersByTimeAsync(5_000);
   expect(rows.slice(2)).toEqual([[queues, true]]);
 });
+
+test("while a name is paused, frequent notifications turn themselves off, although no claim returns a job", async () => {
+  const waiting: boolean[] = [];
+  const wakeUp = startWakeUp({
+    async register(_, row) {
+      waiting.push(row.isWaiting);
+      return { isListening: true, paused: [], pausedNames: ["mail"] };
+    },
+  });
+  await vi.advanceTimersByTimeAsync(3_000);
+  for (let id = 0; id < 100; id += 1) wakeUp.notify(`w ${id} default`);
+  await vi.advanceTimersByTimeAsync(2_000);
+  expect([waiting, wakeUp.woken.length]).toEqual([[true, false], 100]);
+});

@@ -169,7 +169,7 @@ const ADMIN_ROWS: Record<string, (() => unknown[])[]> = {
 /** Admin methods that take only strings. */
 const WITHOUT_ROWS = `
   listPausedQueues listSchedules listWorkers pauseQueue resumeQueue pauseSchedule resumeSchedule
-  removeSchedule`;
+  removeSchedule listPausedJobs pauseJobs resumeJobs`;
 
 const STORED_SQL = `select json_build_array(
   (select json_agg(job order by id) from (

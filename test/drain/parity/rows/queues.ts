@@ -12,6 +12,7 @@ import {
 
 const pause: Action = (op) => op.admin.pauseQueue(op.db, "default");
 const resume: Action = (op) => op.admin.resumeQueue(op.db, "default");
+const pauseName: Action = (op) => op.admin.pauseJobs(op.db, "plain");
 const addJob: Action = (op) => op.add("plain");
 
 export const QUEUE_ROWS: readonly Row[] = [
@@ -26,6 +27,19 @@ export const QUEUE_ROWS: readonly Row[] = [
     app: { jobs: ["plain"] },
     before: inTurn(pause, addJob),
     change: resume,
+    effect: done("plain"),
+  },
+  {
+    name: "pause a name",
+    app: { jobs: ["plain", "witness"] },
+    change: inTurn(pauseName, addJob, addWitness(3)),
+    effect: `${done("witness")} and ${someJob("name = 'plain' and lease_version = 0")}`,
+  },
+  {
+    name: "resume a name",
+    app: { jobs: ["plain"] },
+    before: inTurn(pauseName, addJob),
+    change: (op) => op.admin.resumeJobs(op.db, "plain"),
     effect: done("plain"),
   },
   {

@@ -11,6 +11,11 @@ with requested_pairs as materialized (
     $position_ids::text::bigint[]
   ) with ordinality as pair(queue, priority, position_us, position_id, rank)
 ),
+unpaused_names as materialized (
+  select name
+  from unnest($names::text::text[]) as name
+  where name <> all(array(select paused_job from {controls} where paused_job is not null))
+),
 stopped_queues as materialized (
   select queue, null::timestamptz as held_until
   from (select queue from {controls} where paused_at is not null) as pause
@@ -63,7 +68,7 @@ due_jobs as materialized (
     and priority = active_pairs.priority
     and finished_at is null
     and blockers = 0
-    and (name in (select unnest($names::text::text[]))) is true
+    and (name in (table unpaused_names)) is true
     and (
       (
         last_error like 'STORED_PAYLOAD_INVALID%'
@@ -226,7 +231,7 @@ claim_summary as (
             select *, row_number() over (rows unbounded preceding) as nth
             from (
               select available_at,
-              (name in (select unnest($names::text::text[]))) is true
+              (name in (table unpaused_names)) is true
               and (
                 (
                   last_error like 'STORED_PAYLOAD_INVALID%'
@@ -270,6 +275,12 @@ claim_summary as (
       ),
       'needsAnotherClaim',
       exists (select from jobs_without_slot where not needs_scan),
+      'pausedNames',
+      (
+        select json_agg(paused_job)
+        from (select paused_job from {controls} where paused_job is not null) as pause
+        where paused_job = any($names::text::text[])
+      ),
       'pausedPairs',
       (
         select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))

@@ -30,7 +30,13 @@ where ctid = any(
     )
     and lease_until is null
     and queue = any($queues::text::text[])
-    and name = any($names::text::text[])
+    and name = any(
+      array(
+        select name
+        from unnest($names::text::text[]) as name
+        where name <> all(array(select paused_job from {controls} where paused_job is not null))
+      )
+    )
     for no key update skip locked
   )
 )

@@ -6,6 +6,11 @@ union all (
     from unnest($queues::text::text[]) as listed (queue)
     where queue not in (select queue from {controls} where paused_at is not null)
   ),
+  unpaused_names as materialized (
+    select name
+    from unnest($names::text::text[]) as name
+    where name <> all(array(select paused_job from {controls} where paused_job is not null))
+  ),
   first_jobs as materialized (
     select level.*, greatest(null::timestamptz) as opens_at, first.*
     from (served cross join generate_series(0, 9) as priority) as level
@@ -20,7 +25,7 @@ union all (
       bool_or(needs_bad_payloads) as needs_bad_payloads
       from (
         select available_at as due_at,
-        name in (select unnest($names::text::text[])) as has_handler,
+        name in (table unpaused_names) as has_handler,
         greatest(greatest(available_at, lease_until)) as at,
         fair_key is not null as needs_queue_limits,
         fair_key is not null as needs_key_limits,

@@ -6,6 +6,11 @@ union all (
     from unnest($queues::text::text[]) as listed (queue)
     where queue not in (select queue from {controls} where paused_at is not null)
   ),
+  unpaused_names as materialized (
+    select name
+    from unnest($names::text::text[]) as name
+    where name <> all(array(select paused_job from {controls} where paused_job is not null))
+  ),
   queue_limit as materialized (
     select served.queue,
     code.overridden,
@@ -218,7 +223,7 @@ union all (
       bool_or(needs_bad_payloads) as needs_bad_payloads
       from (
         select available_at as due_at,
-        name in (select unnest($names::text::text[])) as has_handler,
+        name in (table unpaused_names) as has_handler,
         greatest(
           greatest(available_at, lease_until),
           case
@@ -257,7 +262,7 @@ union all (
         select at
         from (
           select available_at as due_at,
-          name in (select unnest($names::text::text[])) as has_handler,
+          name in (table unpaused_names) as has_handler,
           greatest(
             greatest(available_at, lease_until),
             case
@@ -287,7 +292,7 @@ union all (
           select min(at)
           from (
             select available_at as due_at,
-            name in (select unnest($names::text::text[])) as has_handler,
+            name in (table unpaused_names) as has_handler,
             greatest(
               greatest(available_at, lease_until),
               case
@@ -315,7 +320,7 @@ union all (
           select due_at
           from (
             select available_at as due_at,
-            name in (select unnest($names::text::text[])) as has_handler,
+            name in (table unpaused_names) as has_handler,
             greatest(
               greatest(available_at, lease_until),
               case

@@ -99,6 +99,11 @@ requested_pairs as materialized (
     $position_ids::text::bigint[]
   ) with ordinality as pair(queue, priority, position_us, position_id, rank)
 ),
+unpaused_names as materialized (
+  select name
+  from unnest($names::text::text[]) as name
+  where name <> all(array(select paused_job from {controls} where paused_job is not null))
+),
 stopped_queues as materialized (
   select queue, null::timestamptz as held_until
   from (select queue from {controls} where paused_at is not null) as pause
@@ -536,7 +541,7 @@ locked_jobs as materialized (
       limit backlog.key_capacity
       for no key update skip locked
     ) as job
-    where (job_names.job_name in (select unnest($names::text::text[]))) is true
+    where (job_names.job_name in (table unpaused_names)) is true
     order by available_at, id
     limit backlog.key_capacity
   ) as job
@@ -567,7 +572,8 @@ locked_jobs as materialized (
       )
       select
       from oldest_parked
-      where name = any($names::text::text[]) and (priority, at, id) < (backlog.priority, job.available_at, job.id)
+      where (name in (table unpaused_names)) is true
+      and (priority, at, id) < (backlog.priority, job.available_at, job.id)
     )
   )
   limit (
@@ -901,7 +907,7 @@ claim_summary as (
           from (
             select *, row_number() over (rows unbounded preceding) as nth
             from (
-              select available_at, (name in (select unnest($names::text::text[]))) is true as has_handler
+              select available_at, (name in (table unpaused_names)) is true as has_handler
               from {jobs}
               where queue = active_pairs.queue
               and priority = active_pairs.priority
@@ -937,6 +943,12 @@ claim_summary as (
       ),
       'needsAnotherClaim',
       exists (select from jobs_without_slot where not needs_scan),
+      'pausedNames',
+      (
+        select json_agg(paused_job)
+        from (select paused_job from {controls} where paused_job is not null) as pause
+        where paused_job = any($names::text::text[])
+      ),
       'pausedPairs',
       (
         select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))

@@ -97,6 +97,11 @@ requested_pairs as materialized (
     $position_ids::text::bigint[]
   ) with ordinality as pair(queue, priority, position_us, position_id, rank)
 ),
+unpaused_names as materialized (
+  select name
+  from unnest($names::text::text[]) as name
+  where name <> all(array(select paused_job from {controls} where paused_job is not null))
+),
 stopped_queues as materialized (
   select queue, null::timestamptz as held_until
   from (select queue from {controls} where paused_at is not null) as pause
@@ -188,7 +193,7 @@ due_jobs as materialized (
     and priority = scan_ranges.priority
     and finished_at is null
     and blockers = 0
-    and (name in (select unnest($names::text::text[]))) is true
+    and (name in (table unpaused_names)) is true
     and fair_key is null
     and limit_key is null
     and (available_at, id) > (scan_ranges.from_at, scan_ranges.from_id)
@@ -256,7 +261,7 @@ poison_suspect as materialized (
     and priority = scan_ranges.priority
     and finished_at is null
     and blockers = 0
-    and (name in (select unnest($names::text::text[]))) is true
+    and (name in (table unpaused_names)) is true
     and fair_key is null
     and limit_key is null
     and (available_at, id) > (scan_ranges.from_at, scan_ranges.from_id)
@@ -587,7 +592,7 @@ claim_summary as (
           from (
             select *, row_number() over (rows unbounded preceding) as nth
             from (
-              select available_at, (name in (select unnest($names::text::text[]))) is true as has_handler
+              select available_at, (name in (table unpaused_names)) is true as has_handler
               from {jobs}
               where queue = active_pairs.queue
               and priority = active_pairs.priority
@@ -623,6 +628,12 @@ claim_summary as (
       ),
       'needsAnotherClaim',
       exists (select from jobs_without_slot where not needs_scan),
+      'pausedNames',
+      (
+        select json_agg(paused_job)
+        from (select paused_job from {controls} where paused_job is not null) as pause
+        where paused_job = any($names::text::text[])
+      ),
       'pausedPairs',
       (
         select json_agg(json_build_array(rank, (extract(epoch from held_until) * 1000000::numeric)::bigint))
