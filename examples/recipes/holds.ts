@@ -1,5 +1,5 @@
-/** Holds a job name or a tenant in every queue, where `admin.setThrottle` cannot. */
-import { and, eq, gt, inArray, max, sql } from "drizzle-orm";
+/** Holds a tenant in every queue, where `admin.setThrottle` cannot. */
+import { and, eq, gt, sql } from "drizzle-orm";
 import { pgTable, text, timestamp } from "drizzle-orm/pg-core";
 import { createQueue, defineJob, SnoozeJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
@@ -8,10 +8,9 @@ import { z } from "zod";
 import { db } from "./db.js";
 
 export const holds = pgTable("job_holds", {
-  target: text("target").primaryKey(),
+  tenant: text("tenant").primaryKey(),
   until: timestamp("until", { withTimezone: true }).notNull(),
 });
-type Target = `job:${string}` | `tenant:${string}`;
 
 /** Replace this with your own code. */
 export const services = {
@@ -31,53 +30,49 @@ export const queue = createQueue({
 });
 const admin = createAdmin({ queue });
 
-/** Also list every job that has `startWithin`, since a snooze would remove its deadline. */
-const neverHeld = new Set(["wakeHeld", "loginCode"]);
-
-const targetsOf = (name: string, tenant: string | undefined) =>
-  tenant === undefined ? [`job:${name}`] : [`job:${name}`, `tenant:${tenant}`];
+/** List every job that has `startWithin`, since a snooze would remove its deadline. */
+const neverHeld = new Set(["loginCode"]);
 
 export async function snoozeIfHeld(name: string, tenant: string | undefined) {
-  if (neverHeld.has(name)) return;
-  const targets = targetsOf(name, tenant);
+  if (tenant === undefined || neverHeld.has(name)) return;
   const [held] = await db
-    .select({ until: max(holds.until) })
+    .select()
     .from(holds)
-    .where(and(inArray(holds.target, targets), gt(holds.until, sql`now()`)));
-  if (!held?.until) return;
+    .where(and(eq(holds.tenant, tenant), gt(holds.until, sql`now()`)));
+  if (held === undefined) return;
   const milliseconds = Math.max(1_000, held.until.getTime() - Date.now());
   throw new SnoozeJob({ delay: { milliseconds } });
 }
 
 /** Starts or extends a hold. To shorten one, release it first. */
-export const hold = (target: Target, until: Date) =>
+export const hold = (tenant: string, until: Date) =>
   db
     .insert(holds)
-    .values({ target, until })
+    .values({ tenant, until })
     .onConflictDoUpdate({
-      target: holds.target,
+      target: holds.tenant,
       set: { until: sql`greatest(${holds.until}, excluded.until)` },
     });
 
-export const release = (target: Target) =>
+export const release = (tenant: string) =>
   db.transaction(async (tx) => {
-    await tx.delete(holds).where(eq(holds.target, target));
-    await queue.enqueue(tx, "wakeHeld", target, { context: null });
+    await tx.delete(holds).where(eq(holds.tenant, tenant));
+    await queue.enqueue(tx, "wakeHeld", tenant, { context: null });
     // A worker may have read the hold just now, and store its snooze after the first wake-up.
-    await queue.enqueue(tx, "wakeHeld", target, { context: null, delay: { minutes: 1 } });
+    await queue.enqueue(tx, "wakeHeld", tenant, { context: null, delay: { minutes: 1 } });
   });
 
 export const handlers = defineHandlers(queue, db, {
   charge: ({ payload }) => services.charge(payload),
-  wakeHeld: async ({ payload: target }) => {
+  wakeHeld: async ({ payload: tenant }) => {
     const ids: number[] = [];
     let after: string | undefined;
     do {
       const filter = { status: "queued", phase: "scheduled", limit: 1_000, after } as const;
       const page = await admin.listJobs(db, filter);
       // Wake only snoozed jobs, because `runNowMany` would also end delays and sleeps.
-      for (const { id, name, tags, waitsFor } of page.jobs)
-        if (waitsFor === "snooze" && targetsOf(name, tags["tenant"]).includes(target)) ids.push(id);
+      for (const { id, tags, waitsFor } of page.jobs)
+        if (waitsFor === "snooze" && tags["tenant"] === tenant) ids.push(id);
       after = page.next ?? undefined;
     } while (after !== undefined);
     await admin.runNowMany(db, ids);

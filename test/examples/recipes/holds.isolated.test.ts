@@ -14,7 +14,7 @@ const fixture = await openFixture();
 const { db } = fixture;
 useDatabase(fixture);
 const { hold, snoozeIfHeld } = await import("../../../examples/recipes/holds.js");
-await fixture.rows("create table job_holds (target text primary key, until timestamptz)");
+await fixture.rows("create table job_holds (tenant text primary key, until timestamptz)");
 afterAll(() => fixture.close());
 
 // With a single attempt, a pause that used one would fail its job.
@@ -28,8 +28,6 @@ const queue = createQueue({
     batch: defineJob({ ...job, maxAttempts: 2 }), // the minimum for a batch handler
     durable: defineJob(job),
     perKey: defineJob({ ...job, queue: "sync", limitKey: () => "key" }),
-    other: defineJob(job),
-    follower: defineJob({ ...job, orderingKey: () => "key" }),
     loginCode: defineJob({ ...job, startWithin: { minutes: 5 } }),
     offer: defineJob({ ...job, startWithin: { minutes: 5 } }),
   },
@@ -50,8 +48,6 @@ const handlers = defineHandlers(queue, db, {
     await step("second", () => record({ payload: "resumed" }));
   },
   perKey: record,
-  other: record,
-  follower: record,
   loginCode: record,
   offer: record,
 });
@@ -65,8 +61,7 @@ beforeEach(async () => {
 type Name = keyof typeof queue.jobs;
 const enqueue = (name: Name, payload: string, tenant = "acme") =>
   queue.enqueueNow(db, name, payload, { context: { tenant } });
-const pause = (target: Parameters<typeof hold>[0]) =>
-  hold(target, new Date(Date.now() + 3_600_000));
+const pause = (tenant: string) => hold(tenant, new Date(Date.now() + 3_600_000));
 
 /** Runs a worker until `count` handlers have logged, and `snoozed` jobs are paused. */
 async function runUntil(count: number, snoozed: number): Promise<void> {
@@ -101,20 +96,8 @@ async function resume(): Promise<void> {
 
 const KINDS = ["plain", "ordered", "batch", "durable", "perKey"] as const;
 
-test.for(KINDS)("a paused name holds only its %s jobs, until it is resumed", async (kind) => {
-  await pause(`job:${kind}`);
-  for (const payload of ["1", "2"]) await enqueue(kind, payload);
-  await enqueue("other", "other");
-  await runUntil(1, kind === "ordered" ? 1 : 2);
-  expect(log).toEqual(["other"]);
-
-  await resume();
-  await runUntil(3, 0);
-  expect(kind === "ordered" ? log.slice(1) : log.slice(1).toSorted()).toEqual(["1", "2"]);
-});
-
 test("a paused tenant holds only its own jobs of each kind, until it is resumed", async () => {
-  await pause("tenant:acme");
+  await pause("acme");
   for (const kind of KINDS)
     for (const tenant of ["acme", "globex"]) await enqueue(kind, `${tenant} ${kind}`, tenant);
   await runUntil(KINDS.length, KINDS.length);
@@ -125,20 +108,10 @@ test("a paused tenant holds only its own jobs of each kind, until it is resumed"
   expect(log.toSorted()).toEqual(KINDS.map((kind) => `acme ${kind}`).toSorted());
 });
 
-test("a paused job holds back later jobs of its ordering key, whatever their names", async () => {
-  await pause("job:ordered");
-  await enqueue("ordered", "first");
-  await enqueue("follower", "second");
-  await runUntil(0, 1);
-  await resume();
-  await runUntil(2, 0);
-  expect(log).toEqual(["first", "second"]);
-});
-
 test("a durable function pauses when it resumes, and keeps its steps and its message", async () => {
   await enqueue("durable", "waits");
   await runUntil(1, 0);
-  await pause("job:durable");
+  await pause("acme");
   await db.transaction((tx) => queue.send(tx, "go", "key", true, { context: { tenant: "acme" } }));
   await runUntil(1, 1);
   expect(log).toEqual(["waits"]);
@@ -149,7 +122,7 @@ test("a durable function pauses when it resumes, and keeps its steps and its mes
 });
 
 test("a pause removes the deadline of startWithin, so such a job is exempt", async () => {
-  await pause("tenant:acme");
+  await pause("acme");
   await enqueue("loginCode", "code");
   const { id } = await enqueue("offer", "offer");
   await runUntil(1, 1);

@@ -245,10 +245,8 @@ test("a held tenant's jobs snooze once, until the hold ends or is released", asy
   holds.services.charge = async (invoice) => void charged.push(invoice);
   const add = (invoice: string, tenant: string, options = {}) =>
     holds.queue.enqueueNow(db, "charge", invoice, { context: { tenant }, ...options });
-  await twice(["tenant:acme", "tenant:initech"] as const, (target) =>
-    holds.hold(target, inHours(2)),
-  );
-  await holds.hold("tenant:acme", inHours(1));
+  await twice(["acme", "initech"], (tenant) => holds.hold(tenant, inHours(2)));
+  await holds.hold("acme", inHours(1));
   await Promise.all(names(10).map((invoice) => add(invoice, "acme")));
   const unwanted = await add("unwanted", "acme");
   await add("delayed", "acme", { delay: { hours: 5 } });
@@ -260,7 +258,7 @@ test("a held tenant's jobs snooze once, until the hold ends or is released", asy
   expect(await count(`${isHeld} and lease_version = 1`)).toBe(12);
 
   await admin.cancel(db, unwanted.id);
-  await twice(["tenant:acme"] as const, holds.release);
+  await twice(["acme"], holds.release);
   await kill("holds", "service", "charge");
   await makeDue("name = 'wakeHeld'");
   await run(holds);

@@ -16,7 +16,7 @@ export const TABLES_SQL = `
   create table users (id text primary key);
   create table notifications (id text primary key, user_id text, is_collected boolean default false);
   create table events (id text primary key, starts_at timestamptz, revision text);
-  create table job_holds (target text primary key, until timestamptz)`;
+  create table job_holds (tenant text primary key, until timestamptz)`;
 
 interface Recipe {
   readonly queue: unknown;
