@@ -1,6 +1,7 @@
 import type { Topic } from "./topic.js";
 import { corrections } from "./topics/corrections.js";
 import { cutOffJobs } from "./topics/cut-off-jobs.js";
+import { deadlinesAndBatches } from "./topics/deadlines-and-batches.js";
 import { deletedKeys } from "./topics/deleted-keys.js";
 import { durableFunctions } from "./topics/durable-functions.js";
 import { inheritedRetention } from "./topics/inherited-retention.js";
@@ -33,6 +34,7 @@ export const TOPICS: readonly Topic[] = [
   keyRounds,
   cutOffJobs,
   postponedJobs,
+  deadlinesAndBatches,
   throttles,
   waitTimes,
   pausedNames,
