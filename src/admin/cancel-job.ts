@@ -2,6 +2,7 @@
 import {
   type AdminQueueConfig,
   type ByIdempotencyKey,
+  isKeySelector,
   toExecutor,
 } from "../admin-shared/arguments.js";
 import { type ById, keepTenantsJobs } from "../admin-shared/job-tenants.js";
@@ -64,7 +65,13 @@ export async function cancelJob(
   const cancel = (config: AdminQueueConfig, target: PgExecutor): ReturnType<typeof cancelJob> =>
     runAction(config, target, { caller: "cancel", details: { action: "cancel" } }, async (call) => {
       // The job itself comes first, so that it starts no more children.
-      const [root] = await changeJob(cancelOrThrow, call);
+      let [root] = await changeJob(cancelOrThrow, call);
+      // A concurrent restart may have given the key to a new job since it was looked up.
+      while (isKeySelector(job) && root !== undefined && root.answer !== "cancelled") {
+        const [latest] = await changeJob(cancelOrThrow, call);
+        if (latest === undefined || latest.id === root.id) break;
+        root = latest;
+      }
       if (root === undefined || root.answer === "missing") return "missing";
       // Only a series of serialization failures outside a transaction leaves this answer.
       if (root.answer === "busy") throw jobLockedError(root.id);

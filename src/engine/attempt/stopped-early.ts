@@ -37,9 +37,12 @@ export function assertCommitCompletes(
   jobs: readonly LeasedJob[],
   batch: readonly LeasedJob[] = jobs,
 ): void {
-  // The cancel of one job does not abort a batch's signal, and must not repeat the others' work.
-  const uncancelled = jobs.filter(({ abortReason }) => abortReason?.code !== "JOB_CANCELLED");
-  const aborted = (uncancelled.length > 0 ? uncancelled : jobs).find((job) => job.abortReason);
+  // One job's cancel or deadline does not abort a batch's signal, and must not repeat the others' work.
+  const wanted = jobs.filter(
+    ({ abortReason: why }) =>
+      why?.code !== "JOB_CANCELLED" && why?.code !== "FINISH_DEADLINE_MISSED",
+  );
+  const aborted = (wanted.length > 0 ? wanted : jobs).find((job) => job.abortReason);
   if (aborted?.abortReason === undefined) return;
   // A job that cannot run again would only lose the record of the work that it has done.
   if (aborted.definition.doneOnReturn ?? mustNotRerun(aborted)) return;

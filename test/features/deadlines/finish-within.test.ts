@@ -11,6 +11,7 @@ import { getJobFields } from "../../../src/admin/report/job-fields.js";
 import { importRelease, PREVIOUS_VERSION } from "../../compatibility/releases.js";
 import { RUNNERS, start, useDatabase } from "../../examples/recipes/app.js";
 import { createGate, openFixture } from "../../support/fixture.js";
+import { skipTime } from "../../support/timing.js";
 import { waitUntil } from "../../support/wait-until.js";
 
 const fixture = await openFixture();
@@ -21,6 +22,9 @@ afterAll(() => fixture.close());
 const MISSED = "FINISH_DEADLINE_MISSED";
 const HOUR_MS = 3_600_000;
 const finishWithin = { hours: 1 };
+/** A deadline that a running handler can skip to without losing its lease. */
+const SOON = { finishWithin: { seconds: 15 } };
+const skipToDeadline = (): void => skipTime(15_000);
 const payload = z.string();
 const queue = createQueue({
   messages: { packed: z.boolean() },
@@ -135,13 +139,14 @@ describe.for(RUNNERS)("on a %s", (runner) => {
     const gate = createGate();
     const ship: typeof handlers.ship = async ({ step, signal, commit }) => {
       await step("charge", () => "ch_1");
-      if (!signal.aborted) await once(signal, "abort");
+      skipToDeadline();
+      await once(signal, "abort");
       log.push(signal.reason.code);
       await gate.opened;
       await commit(() => log.push("committed")).catch((error) => log.push(error.code));
     };
     await start(runner, { queue, handlers: { ...handlers, ship } });
-    await queue.enqueueNow(db, "ship", "runs", { finishWithin: { seconds: 2 } });
+    await queue.enqueueNow(db, "ship", "runs", SOON);
     await waitForLog(1);
     await sleep(300);
     expect(await fixture.rows("select status from queue_jobs")).toEqual([{ status: "running" }]);
@@ -166,22 +171,43 @@ describe.for(RUNNERS)("on a %s", (runner) => {
 
 test("the follow-up waits five seconds at most for a handler that ignores its signal", async () => {
   const gate = createGate();
-  const stop = await start("worker", { queue, handlers: { ...handlers, ship: () => gate.opened } });
-  await queue.enqueueNow(db, "ship", "hangs", { finishWithin: { seconds: 1 } });
+  const ship = () => (skipToDeadline(), gate.opened);
+  const stop = await start("worker", { queue, handlers: { ...handlers, ship } });
+  await queue.enqueueNow(db, "ship", "hangs", SOON);
   await waitUntil("the follow-up has run", () => log.length > 0, { timeoutMs: 20_000 });
   gate.open();
   await stop();
   expect(log).toEqual([{ code: MISSED, steps: [] }]);
 });
 
+test("a deadline that passes during a batch's commit does not repeat the batch", async () => {
+  const many: typeof handlers.many = {
+    batch: { max: 10 },
+    async run({ jobs, signal, commit }) {
+      log.push([jobs.length, signal.aborted]);
+      await commit(async () => {
+        if (jobs.length === 1) return;
+        skipToDeadline();
+        await Promise.any(jobs.map((job) => once(job.signal, "abort")));
+      });
+    },
+  };
+  const { id } = await queue.enqueueNow(db, "many", "in time");
+  await queue.enqueueNow(db, "many", "late", SOON);
+  await start("worker", { queue, handlers: { ...handlers, many } });
+  await waitForJob(id, "status = 'done'");
+  expect(log).toEqual([[2, false]]);
+});
+
 test("a job that has committed is not aborted", async () => {
   const ship: typeof handlers.ship = async ({ commit, signal }) => {
     await commit(() => undefined);
-    await sleep(1_700);
+    skipToDeadline();
+    await sleep(300);
     log.push(signal.aborted);
   };
   await start("worker", { queue, handlers: { ...handlers, ship } });
-  await queue.enqueueNow(db, "ship", "runs", { finishWithin: { seconds: 1.5 } });
+  await queue.enqueueNow(db, "ship", "runs", SOON);
   await waitForLog(1);
   expect(log).toEqual([false]);
 });

@@ -4,7 +4,7 @@ import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker, defineHandlers } from "drizzle-queue/worker";
-import { afterAll, beforeAll, beforeEach, describe, expect, test } from "vitest";
+import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
 import { enqueueFunctionSql } from "../../../src/enqueue/sql-function.js";
 import { narrowGrantsSql } from "../../compatibility/narrow-grants.js";
@@ -90,6 +90,26 @@ const WAYS = Object.entries<(tx: Tx, user: string) => PromiseLike<unknown>>({
   "a batch with a debounced job": beside("index"),
   "a batch with a duration": beside("timed"),
 });
+
+test.for(["queued", "running"])(
+  "a cancel that waits for the restart of a %s job cancels the new one",
+  async (state) => {
+    const key = { name: "sync", idempotencyKey: "ada" } as const;
+    const { id } = await enqueue();
+    if (state === "running") await setRunning(id);
+    const { waiting } = await fixture.db.transaction(async (tx) => {
+      await admin.cancel(tx, key);
+      await queue.enqueue(tx, "sync", "ada");
+      const query = vi.spyOn(fixture.pool, "query");
+      const cancelling = admin.cancel(fixture.db, key);
+      await waitUntil("the key is looked up", () => query.mock.calls.length > 1);
+      query.mockRestore();
+      return { waiting: cancelling };
+    });
+    expect(await waiting).toBe("cancelled");
+    expect((await states()).at(-1)).toBe("cancelled");
+  },
+);
 
 describe.for(WAYS)("%s", ([, way]) => {
   const add = (user = "ada") => fixture.db.transaction(async (tx) => way(tx, user));
