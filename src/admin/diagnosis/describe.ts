@@ -97,7 +97,8 @@ const ADVICE_IF_BEHIND =
 
 const ADVICE_IF_UNFINISHED = {
   running: "It is running. If its handler hangs, give the job a timeout.",
-  paused: "Its queue or its name is paused. Resume that to start it.",
+  paused: "Its queue is paused. Resume the queue to start it.",
+  name_paused: "Its name is paused. Resume the name to start it.",
   snoozed: "Check why its handler keeps snoozing it.",
   queued: "Check what it waits for.",
 } as const;

@@ -46,7 +46,7 @@ export interface Causes {
   /** A job has outlasted `finishWithinByQueue`. */
   readonly unfinished: OfJob & {
     readonly ageMs: number;
-    readonly state: "running" | "paused" | "snoozed" | "queued";
+    readonly state: "running" | "paused" | "name_paused" | "snoozed" | "queued";
     readonly pausedAt: Date | undefined;
   };
   /** Every recent attempt of a job name has failed. `since` is after its last success. */

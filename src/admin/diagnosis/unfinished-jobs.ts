@@ -58,7 +58,8 @@ export async function findUnfinishedJobs(
   return rows.map((row) => {
     const { isRunning, hasSnoozed, ...job }: UnfinishedJob = JSON.parse(String(row["job"]));
     const pause = findPause(pauses, job);
-    const waiting = pause ? "paused" : hasSnoozed ? "snoozed" : "queued";
+    const paused = pause && ("name" in pause ? "name_paused" : "paused");
+    const waiting = paused ?? (hasSnoozed ? "snoozed" : "queued");
     const state = isRunning ? "running" : waiting;
     return toAlarm(
       { cause: "unfinished", ...job, state, pausedAt: pause?.pausedAt },

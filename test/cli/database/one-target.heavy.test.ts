@@ -59,6 +59,7 @@ beforeEach(async () => {
       insert into ${set}jobs (queue, name, payload, status, outcome, finished_at, holds_key, ordering_key)
       values ('default', 'mail', '1', 'failed', 'failed', now(), true, 'a'), ('default', 'mail', '1', 'done', 'done', now(), null, null);
       insert into ${set}controls (queue, paused_at) values ('paused', now());
+      insert into ${set}controls (queue, paused_job, job_paused_at) values ('any', 'held', now());
       insert into ${set}schedules (name, last_due_at, paused_at) values ('nightly', now(), null), ('paused', now(), now());
       insert into ${set}limits (queue, max_per_key) values ('llm', 3);
       insert into ${set}limits (queue, of_queue, limit_key, held_until) values ('a', 'llm', '', now() + interval '1 hour')`);
@@ -94,7 +95,7 @@ const ARGUMENTS: Readonly<Record<string, readonly string[]>> = {
   "pause-queue": ["default"],
   "resume-queue": ["paused"],
   "pause-jobs": ["mail"],
-  "resume-jobs": ["mail"],
+  "resume-jobs": ["held"],
   "set-limit": ["llm --running 2"],
   "reset-limit": ["llm"],
   "set-throttle": ["llm --for 1h"],
