@@ -5,7 +5,7 @@ import { type Deployment, defineTopic } from "../topic.js";
 function open({ release }: Deployment) {
   const { createQueue, defineJob } = release.queue;
   const job = defineJob({ payload: z.null(), queue: "campaigns" });
-  const queue = createQueue({ jobs: { newsletter: job, unsubscribe: job } });
+  const queue = createQueue({ jobs: { flyer: job, unsubscribe: job } });
   return { queue, admin: release.admin.createAdmin({ queue }) };
 }
 
@@ -15,9 +15,9 @@ export const pausedNames = defineTopic({
   async write(writer) {
     const { db } = writer;
     const { queue, admin } = open(writer);
-    await admin.pauseJobs(db, "newsletter");
+    await admin.pauseJobs(db, "flyer");
     return {
-      held: (await queue.enqueueNow(db, "newsletter", null)).id,
+      held: (await queue.enqueueNow(db, "flyer", null)).id,
       free: (await queue.enqueueNow(db, "unsubscribe", null)).id,
     };
   },
@@ -28,11 +28,11 @@ export const pausedNames = defineTopic({
       const ran: number[] = [];
       const run = ({ job }: { readonly job: { readonly id: number } }): void =>
         void ran.push(job.id);
-      const handlers = { newsletter: run, unsubscribe: run };
+      const handlers = { flyer: run, unsubscribe: run };
       const drain = release.drain.createDrain({ queue, db, handlers, maxDuration: { minutes: 1 } });
       await drain.now();
       expect(ran).toEqual([free]);
-      expect(await admin.resumeJobs(db, "newsletter")).toBe(true);
+      expect(await admin.resumeJobs(db, "flyer")).toBe(true);
       await drain.now();
       expect(ran).toEqual([free, held]);
     },
