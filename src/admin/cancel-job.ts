@@ -15,7 +15,7 @@ import { runRealTransaction } from "../db/transactions/real-transaction.js";
 import { checkTenant } from "../define/tenant.js";
 import { QueueError } from "../errors.js";
 import { cancelParentsFirst } from "./bulk/cancel-families.js";
-import { runAction, selectJob } from "./change-jobs.js";
+import { type CallContext, type JobResult, runAction, selectJob } from "./change-jobs.js";
 import { type CancelResult, cancelJobs, type JobOperation } from "./sql/change-jobs.js";
 
 /** The options of `admin.cancel`. */
@@ -62,16 +62,20 @@ export async function cancelJob(
   const { withChildren = false } = options;
   checkBoolean("cancel(): withChildren", withChildren);
   const changeJob = selectJob(queue, "cancel", job);
+  const cancelRoot = async (call: CallContext): Promise<JobResult<CancelResult> | undefined> => {
+    let [root] = await changeJob(cancelOrThrow, call);
+    // A concurrent restart may have given the key to a new job since it was looked up.
+    while (isKeySelector(job) && root !== undefined && root.answer !== "cancelled") {
+      const [latest] = await changeJob(cancelOrThrow, call);
+      if (latest === undefined || latest.id === root.id) break;
+      root = latest;
+    }
+    return root;
+  };
   const cancel = (config: AdminQueueConfig, target: PgExecutor): ReturnType<typeof cancelJob> =>
     runAction(config, target, { caller: "cancel", details: { action: "cancel" } }, async (call) => {
       // The job itself comes first, so that it starts no more children.
-      let [root] = await changeJob(cancelOrThrow, call);
-      // A concurrent restart may have given the key to a new job since it was looked up.
-      while (isKeySelector(job) && root !== undefined && root.answer !== "cancelled") {
-        const [latest] = await changeJob(cancelOrThrow, call);
-        if (latest === undefined || latest.id === root.id) break;
-        root = latest;
-      }
+      const root = await cancelRoot(call);
       if (root === undefined || root.answer === "missing") return "missing";
       // Only a series of serialization failures outside a transaction leaves this answer.
       if (root.answer === "busy") throw jobLockedError(root.id);

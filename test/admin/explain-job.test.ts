@@ -44,6 +44,7 @@ const getReasons = (
     blockingJobId: null,
     errorStep: null,
     startBy: null,
+    finishBy: null,
     limit: null,
     key: null,
     unreadable: null,

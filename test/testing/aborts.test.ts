@@ -25,6 +25,7 @@ const queue = createQueue({
   jobs: defineJobs({
     work: defineJob({ ...settings, timeout: null }),
     timed: defineJob({ ...settings, timeout: { milliseconds: RENEWAL_MS } }),
+    late: defineJob({ ...settings, finishWithin: { milliseconds: RENEWAL_MS } }),
   }),
 }) as unknown as Queue<JobMap>;
 
@@ -81,6 +82,7 @@ function createCommitHandler(timing: AbortTiming, abort: () => Promise<unknown>)
 /** For each abort code, the action that makes a real worker abort the attempt. */
 const abortTriggers = (stop: () => void): Readonly<Record<AbortCode, () => Promise<unknown>>> => ({
   ATTEMPT_TIMED_OUT: async () => undefined,
+  FINISH_DEADLINE_MISSED: async () => undefined,
   JOB_CANCELLED: () =>
     fixture.rows("update queue_jobs set cancel_requested_at = now() where finished_at is null"),
   LEASE_LOST: () =>
@@ -112,7 +114,11 @@ async function abortOnWorker(
     await abortTriggers(stop)[abort]();
     if (abort !== "WORKER_STOPPING") skipTime(RENEWAL_MS);
   });
-  const name = abort === "ATTEMPT_TIMED_OUT" ? "timed" : "work";
+  const names: Record<string, string> = {
+    ATTEMPT_TIMED_OUT: "timed",
+    FINISH_DEADLINE_MISSED: "late",
+  };
+  const name = names[abort] ?? "work";
   const outcome = await runOnWorker(
     fixture,
     { queue, name, payload: {}, handler },
@@ -131,6 +137,12 @@ const TIMED_OUT: NormalizedOutcome = {
 
 describe.each([
   ["before", "ATTEMPT_TIMED_OUT", TIMED_OUT, 0],
+  [
+    "before",
+    "FINISH_DEADLINE_MISSED",
+    { kind: "fail", error: "AttemptError FINISH_DEADLINE_MISSED" },
+    0,
+  ],
   ["before", "JOB_CANCELLED", { kind: "cancel" }, 0],
   ["before", "LEASE_LOST", { kind: "lost" }, 0],
   ["before", "WORKER_STOPPING", { kind: "release" }, 0],

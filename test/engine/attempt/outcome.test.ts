@@ -106,6 +106,7 @@ describe("AttemptError codes", () => {
     RESULT_INVALID: { kind: "retry", delayMs: 700, error: true },
     RUN_ENDED: { kind: "retry", delayMs: 700, error: true },
     COMMITTED_TWICE: { kind: "retry", delayMs: 700, error: true },
+    FINISH_DEADLINE_MISSED: { kind: "fail", error: true },
     START_DEADLINE_MISSED: { kind: "retry", delayMs: 700, error: true },
   };
   const codes = Object.keys(outcomesByCode) as AttemptErrorCode[];

@@ -4,7 +4,7 @@ import { createQueue, defineJob, FailJob, failedJob, SnoozeJob } from "drizzle-q
 import { createAdmin } from "drizzle-queue/admin";
 import { createDrain } from "drizzle-queue/drain";
 import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
-import { defineHandlers } from "drizzle-queue/worker";
+import { type BatchHandlerFor, defineHandlers } from "drizzle-queue/worker";
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
 import { getJobFields } from "../../../src/admin/report/job-fields.js";
@@ -52,18 +52,18 @@ beforeEach(async () => {
 
 const handlers = defineHandlers(queue, db, {
   async ship({ payload: does, step }) {
-    if (does === "restarted") return void (await step.sleep("again", { days: 1 }));
+    if (does === "restarted") return step.sleep("again", { days: 1 });
     await step("charge", () => "ch_1");
+    if (does === "retries") throw new Error("Down.");
+    if (does === "snoozes") throw new SnoozeJob({ delay: { days: 1 } });
     try {
-      if (does === "retries") throw new Error("Down.");
-      if (does === "snoozes") throw new SnoozeJob({ delay: { days: 1 } });
       if (does === "sleeps") await step.sleep("nap", { days: 1 });
       if (does === "naps") await step.sleep("nap", { minutes: 59 });
       if (does === "waits for a message") await step.waitFor("packed", "A7");
       if (does === "waits for a child") await step.job("pack", does);
       if (does === "restarts") await step.restart("restarted");
     } catch (error) {
-      if (does !== "retries" && does !== "snoozes") log.push("catch");
+      log.push("catch");
       throw error;
     }
   },
@@ -166,6 +166,9 @@ describe.for(RUNNERS)("on a %s", (runner) => {
       await waitForJob(id, "status = 'failed'");
     }
     await waitForJob(last.id, "status = 'done'");
+    expect(await fixture.rows("select job_id::int from queue_steps")).toEqual([
+      { job_id: first.id },
+    ]);
   });
 });
 
@@ -181,7 +184,7 @@ test("the follow-up waits five seconds at most for a handler that ignores its si
 });
 
 test("a deadline that passes during a batch's commit does not repeat the batch", async () => {
-  const many: typeof handlers.many = {
+  const many: BatchHandlerFor<typeof queue, "many", typeof db> = {
     batch: { max: 10 },
     async run({ jobs, signal, commit }) {
       log.push([jobs.length, signal.aborted]);
@@ -280,7 +283,7 @@ describe("the stored deadline", () => {
   test("is shown and explained", async () => {
     const { id } = await queue.enqueueNow(db, "ship", "a");
     const job = await admin.getJob(db, id);
-    expect(JSON.stringify(job && getJobFields(job))).toContain("finish by");
+    expect(JSON.stringify(job && getJobFields(job, null, new Date()))).toContain("finish by");
     const explain = async () => JSON.stringify(await admin.explainJob(db, id));
     expect(await explain()).toContain("Will fail unless it finishes by its finishWithin deadline");
     await passDeadline(id);
@@ -372,7 +375,7 @@ describe("the steps of a failed job", () => {
     const strict = createQueue({ jobs: { plain: queue.jobs.plain, undo } as never });
     await queue.enqueueNow(db, "plain", "a");
     const own = { plain: handlers.plain, undo: () => void log.push("undone") };
-    await drainJobs({ queue: strict, db, handlers: own });
+    await drainJobs({ queue: strict, db, handlers: own as never });
     expect(log).toEqual(["undone"]);
   });
 

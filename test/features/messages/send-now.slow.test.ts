@@ -49,7 +49,7 @@ const OPENERS = [
     async open(url: string) {
       const pooler = await startPgBouncer(url, 5);
       const app = open(pooler.url);
-      return { ...app, close: () => app.close().finally(() => pooler.stop()) };
+      return { ...app, close: () => app.close().then(() => pooler.stop()) };
     },
   })),
   ...NEON_HTTP_FIXTURES.map((driver) => ({

@@ -146,7 +146,8 @@ test("it works in a relational query", async () => {
   await fixture.rows("create table reports (id int, status text primary key, job_id bigint)");
   // Drizzle 1.0 takes relations instead of a schema.
   const relations = Object(orm).defineRelations?.({ reports });
-  const db = drizzle({ client: fixture.pool, schema: { reports }, ...{ relations } });
+  const config = { client: fixture.pool, schema: { reports }, relations };
+  const db = drizzle(config);
   const { id } = await queue.enqueueNow(db, "work", "a");
   await db.insert(reports).values({ status: "a", jobId: id });
   const rows = await db.query.reports.findMany({

@@ -124,6 +124,8 @@ export function checkStateTransitions(ledger: Ledger, histories: Histories): Inv
   // A requeued job regains its position in its ordering key, which blocks the current head.
   const isBlockedByRequeue = (entry: AuditEntry): boolean =>
     isBlocking(entry) && requeues.has(entry.xid);
+  const isException = (entry: AuditEntry, kind: string): boolean =>
+    isBlockedByRequeue(entry) || (kind === "late" && isLeasedToFail(entry));
   for (const { jobId, kind, audit } of histories.values()) {
     let before: AuditedRow | null = null;
     for (const entry of audit) {
@@ -133,8 +135,7 @@ export function checkStateTransitions(ledger: Ledger, histories: Histories): Inv
         (hasGap &&
           `job ${jobId}: a version between ${before?.version} and ${old?.version} is missing`) ||
           (!isLegal(entry) &&
-            !isBlockedByRequeue(entry) &&
-            !(kind === "late" && isLeasedToFail(entry)) &&
+            !isException(entry, kind) &&
             `job ${jobId}: ${describe(old)} became ${describe(now)}`),
       );
       before = now;
