@@ -135,22 +135,21 @@ const TIMED_OUT: NormalizedOutcome = {
   delayMs: 60_000,
 };
 
+const LATE: NormalizedOutcome = { kind: "fail", error: "AttemptError FINISH_DEADLINE_MISSED" };
+
 describe.each([
   ["before", "ATTEMPT_TIMED_OUT", TIMED_OUT, 0],
-  [
-    "before",
-    "FINISH_DEADLINE_MISSED",
-    { kind: "fail", error: "AttemptError FINISH_DEADLINE_MISSED" },
-    0,
-  ],
+  ["before", "FINISH_DEADLINE_MISSED", LATE, 0],
   ["before", "JOB_CANCELLED", { kind: "cancel" }, 0],
   ["before", "LEASE_LOST", { kind: "lost" }, 0],
   ["before", "WORKER_STOPPING", { kind: "release" }, 0],
   ["inside", "ATTEMPT_TIMED_OUT", TIMED_OUT, 0],
+  ["inside", "FINISH_DEADLINE_MISSED", LATE, 0],
   ["inside", "JOB_CANCELLED", { kind: "cancel" }, 0],
   ["inside", "LEASE_LOST", { kind: "lost" }, 0],
   ["inside", "WORKER_STOPPING", { kind: "release" }, 0],
   ["after", "ATTEMPT_TIMED_OUT", { kind: "done" }, 1],
+  ["after", "FINISH_DEADLINE_MISSED", { kind: "done" }, 1],
   ["after", "JOB_CANCELLED", { kind: "done" }, 1],
   ["after", "LEASE_LOST", { kind: "done" }, 1],
   ["after", "WORKER_STOPPING", { kind: "done" }, 1],

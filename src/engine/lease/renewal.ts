@@ -118,8 +118,8 @@ export function createLeaseRenewer(
     const ageMs = nowMs - leased.leasedAtMs;
     if (ageMs >= leaseMs && needsLease(leased)) lifecycle.expire(leased, "deadline");
     else if (leased.phase === "running") {
-      if (leased.isLate(nowMs) && needsLease(leased)) lifecycle.missDeadline(leased);
-      else if (nowMs - leased.startedAtMs >= (timeoutMs ?? Infinity)) lifecycle.timeOut(leased);
+      if (leased.isLate(nowMs)) lifecycle.missDeadline(leased);
+      if (nowMs - leased.startedAtMs >= (timeoutMs ?? Infinity)) lifecycle.timeOut(leased);
     }
     return ageMs / leaseMs;
   };

@@ -28,6 +28,10 @@ const mustDelayCancelJob = (leased: LeasedJob): boolean =>
   !leased.hasLostLease &&
   monotonicMs() - leased.startedAtMs < (leased.definition.timeoutMs ?? MAX_CANCEL_WAIT_MS);
 
+const mayBeUndone = (leased: LeasedJob): boolean =>
+  leased.definition.whenCancelled !== undefined ||
+  (leased.definition.whenFailed !== undefined && leased.isLate());
+
 /** Ends attempts whose handlers are still running: timed out, late, cancelled, or ignoring an abort. */
 export class AttemptTerminator {
   readonly #deps: TerminatorDeps;
@@ -53,9 +57,8 @@ export class AttemptTerminator {
   }
 
   missDeadline(leased: LeasedJob): void {
+    if (leased.commit === "committed") return;
     leased.abort("FINISH_DEADLINE_MISSED", MISSED_FINISH_MESSAGE);
-    // The follow-up must not undo the job's work while the handler is still at it.
-    if (leased.phase === "running" && leased.definition.whenFailed !== undefined) return;
     if (!this.#mustWaitForHandler(leased)) this.forceOutcome(leased);
   }
 
@@ -105,7 +108,8 @@ export class AttemptTerminator {
    *
    * - A commit in flight determines the outcome itself.
    * - A running step could not be recorded after settling, and would be repeated.
-   * - A `whenCancelled` follow-up must not compensate while the handler is still running.
+   * - A `whenCancelled` follow-up must not compensate while the handler is still running. Nor must
+   *   the `whenFailed` follow-up of a late job.
    * - Deferred functions must release their resources before the next run.
    * - The next job of an ordering key or a `"while open"` key must not overlap with this handler.
    * - A queue must not exceed its concurrency limit.
@@ -116,7 +120,7 @@ export class AttemptTerminator {
       (leased.commit !== "none" ||
         leased.steps?.hasStepInFlight ||
         hasCleanups(leased) ||
-        leased.definition.whenCancelled !== undefined ||
+        mayBeUndone(leased) ||
         leased.job.orderingKey !== null ||
         leased.definition.keepKeyMs === 0 ||
         this.#deps.hasConcurrencyLimit(leased.job.queue))
