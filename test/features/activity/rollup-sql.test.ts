@@ -54,6 +54,12 @@ test("aggregating activity counts into hours and days does not change the daily 
 
 test("after a long outage, one rollup aggregates all activity counts and the next deletes the expired rows", async () => {
   await insertHours(24 * 12);
+  // The newest of those rows is three minutes old, so just after midnight, today would have none.
+  await fixture.rows(
+    `insert into queue_activity (minutes, begins_at, queue, name, done, failed, retried, waited, took)
+     select 1, date_bin('1 minute', now(), 'epoch'), 'default', name, 1, 0, 0, '{}', '{}'
+     from unnest('{report,letter}'::text[]) as name`,
+  );
   const before = await reportedSlices("week");
   expect(before[0]?.[1]).toHaveLength(7);
   await rollUp();

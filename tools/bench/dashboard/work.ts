@@ -103,6 +103,8 @@ const CHANGING_COMMANDS = [
   "erase-tenant bench --yes",
   "pause-queue mails",
   "resume-queue mails",
+  "pause-jobs sendReceipt",
+  "resume-jobs sendReceipt",
   "set-limit payments --running 2",
   "reset-limit payments",
   "set-throttle mails --for 5m",
