@@ -1,8 +1,8 @@
 /**
  * A batch handler processes many jobs in one call, but each job has its own outcome.
  *
- * A service translates up to 50 texts per call, and one bad text fails the whole call. The jobs are
- * then retried individually, so only the bad job fails. Each translation is written in the
+ * A service translates up to 50 texts per call, and one bad text fails the whole call. The batch is
+ * retried and then split, so only the bad job fails. Each translation is written in the
  * transaction that completes its job.
  */
 

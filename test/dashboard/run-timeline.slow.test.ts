@@ -130,7 +130,9 @@ test("the timeline of a job with retried steps draws one bar per step attempt", 
   expect((await browser.post(`/jobs/${id}`, fields)).text).toMatch(/^Requeued\./);
   await waitUntilFinished(id);
   expect(calls.slice(5)).toEqual(["card", "mail"]);
-  expect((await browser.get(`/jobs/${id}`)).body.split("<main")[1]).not.toContain("<button");
+  expect((await browser.get(`/jobs/${id}`)).body.split("<main")[1]).not.toMatch(
+    /<button(?! name="action" value="pause-jobs")/,
+  );
 });
 
 test("the timeline shows a long-running step alongside the progress that the handler reported", async () => {
@@ -250,14 +252,15 @@ test("the job page shows only the action buttons that would have an effect", asy
   expect(await getButtons("available_at", "now() + interval '1 day'")).toEqual([
     "run-now",
     "cancel",
+    "pause-jobs",
   ]);
-  expect(await getButtons("available_at", "now()")).toEqual(["cancel"]);
+  expect(await getButtons("available_at", "now()")).toEqual(["cancel", "pause-jobs"]);
   expect(
     await getButtons(
       "status, lease_until, locked_by, cancel_requested_at",
       "'running', now() + interval '1 minute', 'a', now()",
     ),
-  ).toEqual([]);
+  ).toEqual(["pause-jobs"]);
 });
 
 test("every button that reruns steps asks first", async () => {

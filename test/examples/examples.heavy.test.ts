@@ -75,7 +75,7 @@ acme: 2 jobs running, 998 waiting
   batches: `
 One job failed after 2 attempts: 422 Unprocessable Content
 Translated: TEA, HONEY
-Texts in each call: 3, 1, 1, 1, 1
+Texts in each call: 3, 3, 1, 1, 1, 1
 `,
   schedules: `
 One worker has stopped.

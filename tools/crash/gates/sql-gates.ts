@@ -119,6 +119,14 @@ export function findUnfencedWrites(sent: SentStatements): string[] {
     });
 }
 
+/** A job that has missed a deadline need not be due, but must be unfinished, unleased and locked. */
+const LATE_CLAIM_PATTERNS = [
+  /(start|finish)_by <= statement_timestamp\(\)/,
+  /finished_at is null/,
+  /lease_until > \w+_timestamp\(\)\) is not true/,
+  /for no key update skip locked/,
+];
+
 /** Whether the write, or a CTE that supplies its rows, has the required conditions. */
 function isFenced(write: SqlPart, parts: readonly SqlPart[]): boolean {
   const sources = findSourceCtes(write, parts);
@@ -135,7 +143,8 @@ function isFenced(write: SqlPart, parts: readonly SqlPart[]): boolean {
     return true;
   if (PRUNE_PATTERNS.every((rule) => rule.test(text))) return true;
   const raisesVersion = /lease_version = lease_version \+ 1/.test(write.text);
-  return raisesVersion && CLAIM_PATTERNS.every((rule) => rule.test(text));
+  const claims = [CLAIM_PATTERNS, LATE_CLAIM_PATTERNS];
+  return raisesVersion && claims.some((rules) => rules.every((rule) => rule.test(text)));
 }
 
 /** Returns the CTEs that `part` reads from, transitively. */

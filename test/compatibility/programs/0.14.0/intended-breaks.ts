@@ -16,6 +16,7 @@ const INTENDED_BREAKS: Readonly<Partial<Record<`${Check}: ${string}`, string>>> 
   "compiles: docs/guide/recipes.md:33": CANCEL_IS_NEVER_BUSY,
   "compiles: docs/reference/requeues.md:52": CANCEL_IS_NEVER_BUSY,
   "compiles: examples/recipes/deadline.ts": CANCEL_IS_NEVER_BUSY,
+  "runs: examples/batches/main.ts": "If a batch handler relies on each retry running alone",
 };
 
 /**
