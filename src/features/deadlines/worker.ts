@@ -74,8 +74,8 @@ export function withDeadlineCheck(context: WorkerContext, runJob: RunJob): RunJo
     clearDeadlines(context.connectionFor("short"), context.tables, jobs),
   );
   /** Caches the deadline query, which all jobs of a batch share. Null if none has a deadline. */
-  const checks = new WeakMap<HandlerBatch, Promise<DeadlineCheck> | null>();
-  const getBatchCheck = (batch: HandlerBatch): Promise<DeadlineCheck> | null => {
+  const checks = new WeakMap<HandlerBatch, Promise<() => DeadlineCheck> | null>();
+  const getBatchCheck = (batch: HandlerBatch): Promise<() => DeadlineCheck> | null => {
     if (!checks.has(batch))
       checks.set(
         batch,
@@ -88,7 +88,8 @@ export function withDeadlineCheck(context: WorkerContext, runJob: RunJob): RunJo
       ? getBatchCheck(batch)
       : hasDeadline(leased) && checkDeadlines(context, clear, [leased]);
     if (!check) return runJob(leased, batch, lifecycle);
-    return check.then(({ rejected, startableBatch }) => {
+    return check.then((decide) => {
+      const { rejected, startableBatch } = decide();
       const outcome = rejected.get(leased);
       if (outcome === undefined) return runJob(leased, batch && startableBatch, lifecycle);
       // The handler will not run this job, so mark it as started and aborted. Otherwise it would
@@ -103,14 +104,16 @@ export function withDeadlineCheck(context: WorkerContext, runJob: RunJob): RunJo
 const hasDeadline = ({ job }: LeasedJob): boolean => job.hasDeadline;
 
 /**
- * Decides which jobs may still start, and clears their start deadlines. Never rejects: a database
- * error postpones the jobs.
+ * Clears the jobs' start deadlines. Never rejects: a database error postpones the jobs.
+ *
+ * @returns A function that decides which jobs may still start. Call it just before the handler,
+ * since another job of the same statement may block the event loop until then.
  */
 async function checkDeadlines(
   context: WorkerContext,
   clear: ClearDeadline,
   jobs: readonly LeasedJob[],
-): Promise<DeadlineCheck> {
+): Promise<() => DeadlineCheck> {
   const { jobContext } = context;
   const rejected = new Map<LeasedJob, Outcome | Promise<Outcome>>();
   // A job that this worker cannot parse is released to other workers, so it keeps its deadline.
@@ -129,13 +132,17 @@ async function checkDeadlines(
   };
   const deadlines = await Promise.all(jobs.map(check));
   for (const error of errors) context.reportError("check deadlines", error);
-  for (const [index, leased] of jobs.entries()) {
-    const deadline = deadlines[index];
-    if (deadline?.hasPassed) rejected.set(leased, failAsLate(leased.job, "start_by"));
-    else if (!rejected.has(leased) && !mayStillStart(leased))
-      rejected.set(leased, restoreDeadlineAndRelease(context, leased, deadline));
-  }
-  return { rejected, startableBatch: { jobs: jobs.filter((leased) => !rejected.has(leased)) } };
+  const decide = (): DeadlineCheck => {
+    for (const [index, leased] of jobs.entries()) {
+      const deadline = deadlines[index];
+      if (deadline?.hasPassed) rejected.set(leased, failAsLate(leased.job, "start_by"));
+      else if (!rejected.has(leased) && !mayStillStart(leased))
+        rejected.set(leased, restoreDeadlineAndRelease(context, leased, deadline));
+    }
+    return { rejected, startableBatch: { jobs: jobs.filter((leased) => !rejected.has(leased)) } };
+  };
+  let decided: DeadlineCheck | undefined;
+  return () => (decided ??= decide());
 }
 
 /**

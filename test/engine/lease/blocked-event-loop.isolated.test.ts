@@ -66,3 +66,24 @@ test.for([
     expect(listAttempts("job.started").filter((attempt) => expired.includes(attempt))).toEqual([]);
   },
 );
+
+test("jobs whose deadlines one statement has cleared do not start after the first has blocked", async () => {
+  const { db, spy } = fixture;
+  const items = [1, 2, 3].map((payload) => ({ name: "urgent" as const, payload }));
+  await db.transaction((tx) => queue.enqueueMany(tx, items));
+  const urgent = (): undefined => {
+    if (spy.all("job.started").length === 1)
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, LEASE_MS + 10);
+  };
+  const handlers = { urgent };
+  await createWorker({
+    queue,
+    db,
+    handlers,
+    only: ["urgent"],
+    instrumentation: spy.listener,
+  }).start();
+  await waitUntil("all jobs are done", () => spy.all("job.done").length === items.length);
+  const [, ...later] = spy.all("job.started");
+  expect(later.filter(({ leaseVersion }) => leaseVersion === 1)).toEqual([]);
+});
