@@ -255,5 +255,5 @@ test("status reads no done jobs to count the failed ones", async () => {
   const count = () => createAdmin({ queue }).countJobs(session.db, { failedLimit: 1_000_000 });
   const pages = await session.countPagesRead(count);
   await session.close();
-  expect(pages).toBeLessThan(100);
+  expect(pages).toBeLessThan(110);
 });

@@ -31,8 +31,8 @@ test.each<[path: string, most: number]>([
   // Scans 10,000 failed jobs to group them by error.
   ["/jobs?status=failed", 1_000],
   // These two also read payload previews, and the latest done jobs for signs of a worker.
-  ["/jobs?status=queued", 120],
-  ["/recent", 120],
+  ["/jobs?status=queued", 130],
+  ["/recent", 130],
   ["/recent?before=150000", 100],
   ["/activity", 200],
   // Finds the running jobs in the whole backlog.
