@@ -133,12 +133,12 @@ test("postgres.js 3.4 is compared with version 4 on the same release", () => {
 test("the summary gives the idle cost as a share of a core", () => {
   const result = {
     columns: ["server CPU, % of a core", "node CPU, % of a core"],
-    rows: [{ label: "drizzle-queue, idle", cells: [summarize([2]), summarize([3])] }],
+    rows: [{ label: "drizzle-queue", cells: [summarize([2]), summarize([3])] }],
     notes: [],
   };
   const records = [
     { name: "commit-10ms", result: measure("jobs/s") },
-    { name: "fleet", result },
+    { name: "idle", result },
   ];
   expect(renderSummary(records)).toContain("2% of a core on the server, and 3% in Node");
 });

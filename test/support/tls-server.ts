@@ -1,8 +1,8 @@
-import { execFileSync, spawnSync } from "node:child_process";
-import { chmodSync, chownSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { spawnSync } from "node:child_process";
+import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { unprivilegedUser } from "../../examples/support/postgres-binaries.js";
+import { writeCertificate } from "./certificate.js";
 import { startPostgresServer } from "./postgres-server.js";
 import { requireInCi } from "./programs.js";
 
@@ -35,14 +35,8 @@ export async function startTlsServer(): Promise<TlsServer> {
   const certificateFile = join(folder, "certificate.pem");
   const keyFile = join(folder, "key.pem");
   const rulesFile = join(folder, "pg_hba.conf");
-  const request =
-    "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 1 -subj /CN=localhost -addext subjectAltName=DNS:localhost,IP:127.0.0.1";
-  execFileSync("openssl", [...request.split(" "), "-keyout", keyFile, "-out", certificateFile], {
-    stdio: "ignore",
-  });
+  writeCertificate(certificateFile, keyFile);
   writeFileSync(rulesFile, `${PG_HBA_RULES}\n`);
-  const { uid, gid } = unprivilegedUser();
-  if (uid !== undefined && gid !== undefined) chownSync(keyFile, uid, gid);
   const server = await startPostgresServer({
     settings: {
       ssl: "on",

@@ -29,6 +29,8 @@ export interface AppSettings {
   readonly queues?: number;
   /** With `queues`, the number of jobs that are due next month. */
   readonly delayedJobs?: number;
+  /** Gives `commit` an async callback that awaits its insert, instead of one that returns it. */
+  readonly awaitsInsert?: boolean;
   /** Runs jobs in batches, whose insert has one array parameter. */
   readonly batch?: true;
   /** For graphile-worker: writes key and effect in one statement, without a transaction block. */

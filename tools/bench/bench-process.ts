@@ -23,12 +23,21 @@ export interface ChildRpc {
   produce(task: ProduceTask): Promise<readonly EnqueueTimes[]>;
   /** Enqueues for `forMs` from `clients` concurrent loops, each with one call in flight. */
   enqueueFor(task: { readonly clients: number; readonly forMs: number }): Promise<TimedCount>;
-  /** Runs the due jobs as a serverless function does. `isNew` opens the app and its pool again. */
-  invoke(task: { readonly isNew: boolean; readonly jobs: number }): Promise<Invocation>;
+  enqueueKind(task: { readonly kind: string; readonly count: number }): Promise<void>;
+  /** Runs the due jobs as a serverless function does. */
+  invoke(task: InvokeTask): Promise<Invocation>;
   /** Closes the app that `invoke` has opened, if any. */
   closeNew(): Promise<void>;
   usage(): Promise<ResourceUsage>;
   stop(): Promise<void>;
+}
+
+export interface InvokeTask {
+  /** Opens the app and its pool again. */
+  readonly isNew: boolean;
+  readonly jobs: number;
+  /** How long each handler waits before it writes. */
+  readonly handlerMs?: number;
 }
 
 /** Timestamps of one serverless call, in milliseconds on the machine-wide monotonic clock. */
@@ -179,10 +188,10 @@ async function produce(task: ProduceTask): Promise<EnqueueTimes[]> {
 
 let newContender: Contender | undefined;
 
-async function invoke({ isNew, jobs }: Parameters<ChildRpc["invoke"]>[0]): Promise<Invocation> {
+async function invoke({ isNew, jobs, handlerMs = 0 }: InvokeTask): Promise<Invocation> {
   const calledAt = clockMs();
   newContender = isNew ? open(JSON.parse(options)) : undefined;
-  const starts = await (newContender ?? contender).runDue?.(jobs);
+  const starts = await (newContender ?? contender).runDue?.(jobs, handlerMs);
   if (starts === undefined) throw new Error("This contender cannot run without a worker.");
   return { calledAt, startedAt: starts, returnedAt: clockMs() };
 }
@@ -222,6 +231,7 @@ const calls: ChildRpc = {
       await Promise.all(Array.from({ length: clients }, client));
       return count;
     }),
+  enqueueKind: async ({ kind, count }) => contender.enqueueKind?.(kind, count),
   invoke,
   closeNew: async () => newContender?.stop(),
   usage: async () => ({ cpuMs: cpuMs() }),

@@ -2,12 +2,14 @@ import { backlogBenchmark } from "./backlog-benchmark.js";
 import type { Benchmark } from "./benchmark.js";
 import { drainNoOp } from "./drain-benchmarks.js";
 import { endToEnd } from "./end-to-end-benchmark.js";
-import { quietFleet } from "./fleet-benchmark.js";
+import { enqueueKinds } from "./enqueue-kinds-benchmark.js";
+import { idleWorkers, quietFleet } from "./fleet-benchmark.js";
 import { lateCommits, latencyIdle } from "./latency-benchmarks.js";
 import {
   batchCommits,
   commitsAt2Ms,
   commitsAt10Ms,
+  commitsAt30Ms,
   keyedEnqueues,
 } from "./main-path-benchmarks.js";
 import { commitsBehindPooler } from "./pooled-commit-benchmark.js";
@@ -18,6 +20,8 @@ import {
   serverlessBehindPooler,
   serverlessCron,
   serverlessIdle,
+  serverlessLongJob,
+  serverlessOverTls,
 } from "./serverless-benchmarks.js";
 import { slowHandlers } from "./slow-handlers-benchmark.js";
 import { snapshotBenchmark } from "./snapshot-benchmark.js";
@@ -41,13 +45,19 @@ export const README_BENCHMARKS: readonly Benchmark[] = [
 /** The report's benchmarks that can compare with the last release. `--only headline` selects them. */
 export const HEADLINE_BENCHMARKS: readonly Benchmark[] = [
   ...README_BENCHMARKS,
+  commitsAt30Ms,
+  serverlessBehindPooler,
+  serverlessOverTls,
+  serverlessLongJob,
   latencyIdle,
+  idleWorkers,
   quietFleet,
 ];
 
 /** The benchmarks that the README and the manual cite, in report order. */
 export const REPORT_BENCHMARKS: readonly Benchmark[] = [
   ...HEADLINE_BENCHMARKS,
+  enqueueKinds,
   endToEnd,
   snapshotBenchmark,
 ];
@@ -58,7 +68,6 @@ export const BENCHMARKS: readonly Benchmark[] = [
   commitsBehindPooler,
   serverlessAt10Ms,
   serverlessIdle,
-  serverlessBehindPooler,
   lateCommits,
   idleBehindPooler,
   backlogBenchmark,

@@ -8,10 +8,12 @@ export interface Contender {
   enqueue?(number: number): Promise<void>;
   /** Enqueues one job in a transaction that stays open for `openMs`. */
   enqueueLate?(number: number, openMs: number): Promise<void>;
+  /** Makes `count` calls of one of the `ENQUEUE_KINDS`, each after the last. */
+  enqueueKind?(kind: string, count: number): Promise<void>;
   /** Starts the worker. */
   start(handler: (number: number) => Promise<void> | void): Promise<void>;
   /** Runs the due jobs without a resident worker, and returns when each handler started. */
-  runDue?(jobs: number): Promise<readonly number[]>;
+  runDue?(jobs: number, handlerMs: number): Promise<readonly number[]>;
   /** Whether any job is still queued or running. */
   isUnfinished(): Promise<boolean>;
   stop(): Promise<void>;

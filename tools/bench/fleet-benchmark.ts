@@ -4,6 +4,7 @@ import { type BenchContext, type Benchmark, interleave, type ResultTable } from 
 import type { BenchEntry } from "./contender.js";
 import { checkEachRanOnce, sleep, startLatencies } from "./deployment.js";
 import { checkEffects } from "./effects.js";
+import { GRAPHILE_DEFAULT } from "./entries.js";
 import {
   CONCURRENCY,
   type Counters,
@@ -27,10 +28,11 @@ const WARM_UP_JOBS = 2 * JOBS_PER_SECOND;
 
 const FINISH_TIMEOUT_MS = 70_000;
 
-export const IDLE = "idle";
+const IDLE = "idle";
 const IDLE_AFTER_LOAD = "idle after the jobs";
 const LOADED = `${JOBS_PER_SECOND} jobs/s`;
 const SERVER_CPU_COLUMN = "server CPU, ms/s";
+const NODE_CPU_COLUMN = "node CPU, ms/s";
 export const SERVER_SHARE = "server CPU, % of a core";
 export const NODE_SHARE = "node CPU, % of a core";
 const MEMORY_COLUMN = "server memory, MiB/connection";
@@ -55,11 +57,42 @@ export const quietFleet: Benchmark = {
   },
 };
 
+const GRAPHILE_WITH_SLOTS: BenchEntry = {
+  ...GRAPHILE_DEFAULT,
+  name: `${GRAPHILE.name} with ${CONCURRENCY} slots`,
+};
+
+/** Compares like with like: one queue, and each library's default settings. */
+export const idleWorkers: Benchmark = {
+  name: "idle",
+  title: "Idle workers with default settings",
+  async run(bench) {
+    const untuned = (entry: BenchEntry): BenchEntry => variant(entry, { isUntuned: true });
+    const pairs = [pair(bench, untuned(OURS), untuned(GRAPHILE))];
+    const samples = createSamples(bench);
+    await withFleets(bench, entriesOf(bench, pairs, [GRAPHILE_WITH_SLOTS]), async (fleets) => {
+      await sleep(COOLDOWN_MS);
+      const costs = await Promise.all(fleets.map((fleet) => measureIdle(fleet, bench.seconds)));
+      for (const [index, { entry }] of fleets.entries())
+        samples.add(entry.name, costs[index] ?? {});
+    });
+    const table = samples.result([
+      `Each library has ${WORKERS} worker processes, one job name in one empty queue, and its default settings. drizzle-queue has ${CONCURRENCY} slots, and polls every second. graphile-worker has one slot unless its label says otherwise, and each slot polls every 2 s.`,
+      `Each has its own server, without autovacuum. They are measured simultaneously, once, for ${bench.seconds} s. Server CPU is that of the workers' backends, including those that exit.`,
+    ]);
+    const columns = [SERVER_CPU_COLUMN, NODE_CPU_COLUMN];
+    const withSlots = withRatios(table, columns, GRAPHILE_WITH_SLOTS.name, [
+      { ours: OURS, peer: GRAPHILE_WITH_SLOTS },
+    ]);
+    return withRatios(withSlots, columns, GRAPHILE.name, pairs);
+  },
+};
+
 async function measure(bench: BenchContext, fleets: readonly Fleet[]): Promise<ResultTable> {
   const samples = createSamples(bench);
   await sleep(COOLDOWN_MS);
   // One long window includes the tasks that run once a minute. Short rounds would hide them.
-  const idle = await Promise.all(fleets.map((fleet) => measureIdle(fleet, bench.seconds, IDLE)));
+  const idle = await Promise.all(fleets.map((fleet) => measurePhase(fleet, bench.seconds, IDLE)));
   for (const [label, sample] of idle) samples.add(label, sample);
 
   const loaded = fleets.filter(({ entry }) => entry.settings["queues"] === QUEUES);
@@ -79,7 +112,7 @@ async function measure(bench: BenchContext, fleets: readonly Fleet[]): Promise<R
   // entries.
   await sleep(COOLDOWN_MS);
   const again = await Promise.all(
-    loaded.map((fleet) => measureIdle(fleet, bench.seconds / 4, IDLE_AFTER_LOAD)),
+    loaded.map((fleet) => measurePhase(fleet, bench.seconds / 4, IDLE_AFTER_LOAD)),
   );
   for (const [label, sample] of again) samples.add(label, sample);
 
@@ -91,15 +124,20 @@ async function measure(bench: BenchContext, fleets: readonly Fleet[]): Promise<R
   ]);
 }
 
-async function measureIdle(
+async function measureIdle(fleet: Fleet, seconds: number): Promise<Sample> {
+  const before = await readFleet(fleet);
+  await sleep(seconds * 1_000);
+  return costBetween(before, await readFleet(fleet));
+}
+
+const measurePhase = async (
   fleet: Fleet,
   seconds: number,
   phase: string,
-): Promise<[label: string, Sample]> {
-  const before = await readFleet(fleet);
-  await sleep(seconds * 1_000);
-  return [`${fleet.entry.name}, ${phase}`, costBetween(before, await readFleet(fleet))];
-}
+): Promise<[label: string, Sample]> => [
+  `${fleet.entry.name}, ${phase}`,
+  await measureIdle(fleet, seconds),
+];
 
 /**
  * Enqueues at fixed intervals. With so few jobs, random arrivals would give each fleet a different
@@ -134,7 +172,7 @@ function costBetween(before: FleetUsage, after: FleetUsage): Sample {
     [SERVER_SHARE]: perSecond("serverCpuMs") / 10,
     "statements/s": perSecond("statements"),
     "pages/s": perSecond("pages"),
-    "node CPU, ms/s": perSecond("nodeCpuMs"),
+    [NODE_CPU_COLUMN]: perSecond("nodeCpuMs"),
     [NODE_SHARE]: perSecond("nodeCpuMs") / 10,
     connections,
     [MEMORY_COLUMN]: after.backendsMiB.reduce((sum, each) => sum + each, 0) / connections,

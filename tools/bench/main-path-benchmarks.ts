@@ -162,6 +162,12 @@ const drain = (bench: BenchContext, entry: BenchEntry, jobs: number): Promise<Dr
 const ONE_STATEMENT = `${GRAPHILE.name} with one handwritten statement`;
 const GRAPHILE_ONE_STATEMENT = variant(GRAPHILE, { isOneStatement: true }, "one statement");
 
+const AWAITING_COMMITS: BenchEntry = variant(
+  onSetup(OURS, NODE_POSTGRES),
+  { awaitsInsert: true },
+  "async callback",
+);
+
 /** On node-postgres, graphile-worker listens on a connection of the app's pool, so it gets one more. */
 const withListener = (entry: BenchEntry): BenchEntry =>
   entry.module === GRAPHILE.module && entry.settings["driver"] === undefined
@@ -182,7 +188,11 @@ const createCommitBenchmark = (
   delayMs,
   async run(bench) {
     const jobs = Math.ceil(bench.jobs * share);
-    const pairs = [...directPairs(bench), ...(hasAllPeers ? proxiedPairs(bench) : [])];
+    const pairs = [
+      ...directPairs(bench),
+      pair(bench, AWAITING_COMMITS, onSetup(GRAPHILE, NODE_POSTGRES)),
+      ...(hasAllPeers ? proxiedPairs(bench) : []),
+    ];
     const oneStatement = onSetup(GRAPHILE_ONE_STATEMENT, NODE_POSTGRES);
     const handwritten: readonly Pair[] = [
       { ours: onSetup(OURS, NODE_POSTGRES), peer: oneStatement },
@@ -194,6 +204,7 @@ const createCommitBenchmark = (
       async (entry) => toSample(await drain(bench, withListener(entry), jobs)),
       [
         `${jobs} jobs with keys after a warm-up, concurrency ${bench.concurrency}, a pool of ${POOL_SIZE}. Every run checks that each effect was written once. Round trips leave out the dedicated connections of a drizzle-queue worker.`,
+        'drizzle-queue\'s handler calls `commit((tx) => tx.insert(…))`, as the README does. With "async callback", the callback awaits the insert instead of returning it.',
         "graphile-worker cannot complete a job in the app's transaction, so the transaction also inserts the job's key into a table. It has a local queue of 500 and batched completions. On node-postgres it shares the app's pool, with one more connection to listen on. Beside postgres.js it has its own pool of 3.",
         DRIVER_NOTE,
         ...(hasAllPeers ? [PROXY_NOTE, OTHER_PEERS_NOTE] : []),
@@ -209,6 +220,7 @@ const OTHER_PEERS_NOTE =
 
 export const commitsAt2Ms = createCommitBenchmark(2, 0.024, true);
 export const commitsAt10Ms = createCommitBenchmark(10, 0.006, false);
+export const commitsAt30Ms = createCommitBenchmark(30, 0.004, false);
 
 const OUR_BATCHES = variant(OURS, { batch: true, concurrency: 2 });
 

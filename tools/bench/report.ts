@@ -29,7 +29,7 @@ const METHOD = `## Method
 
 - Each value is the median of its rounds, with the range in parentheses. The order of the libraries is reversed after each round, and ratios are computed round by round.
 - Unless the notes under a table say otherwise, all libraries use the same PostgreSQL server, durability settings, Node version, concurrency and small payload. drizzle-queue is the built package, installed as in an app. Each worker is a separate process that shares the cores with the server.
-- Pools keep idle connections open, except in the fleet and cron benchmarks. By default they close after ten seconds, and the next enqueue waits 30 ms to reconnect.
+- Pools keep idle connections open, except in the idle, fleet and cron benchmarks. By default they close after ten seconds, and the next enqueue waits 30 ms to reconnect.
 - Each drain starts from a copy of a database. Its tables are preloaded into shared buffers, as they would be in a running app.
 - A row's label lists every setting other than concurrency. The driver is node-postgres unless it says otherwise. "2 ms away" means that a proxy adds that latency to each round trip.
 - A drizzle-queue worker runs once before the queue is filled, to apply the jobs table's [storage settings](../../docs/reference/schema.md#storage-settings) as in a deployed app. "Full pages" rows omit these settings, as when the workers do not own the table.

@@ -1,6 +1,7 @@
 /** What it costs to run the due jobs in one call, without a resident worker. */
-import { pgBouncerTracksStatements, startPgBouncer } from "../../test/support/pgbouncer.js";
+import { pgBouncerTracksStatements } from "../../test/support/pgbouncer.js";
 import { FLEET_JOB_NAMES, GRAPHILE, OURS, PG_BOSS, POOL_SIZE, variant } from "./app-entries.js";
+import type { InvokeTask } from "./bench-process.js";
 import {
   type BenchContext,
   type Benchmark,
@@ -11,16 +12,19 @@ import {
 import { type Child, startChild } from "./child.js";
 import type { BenchEntry } from "./contender.js";
 import { childrenCpuMs } from "./cpu-time.js";
-import { startDelayProxy } from "./delay.js";
 import { sleep } from "./deployment.js";
 import { checkEffects } from "./effects.js";
+import { behindPgBouncer, directly, overTls, type Route } from "./routes.js";
 import { createSamples, type Sample } from "./samples.js";
 import {
+  type AppSetup,
   DIRECT_SETUPS,
   entriesOf,
   NODE_POSTGRES,
   onEveryDriver,
   onSetup,
+  type Pair,
+  POSTGRES_JS_3,
   pair,
   withRatios,
   withReleaseRatio,
@@ -34,17 +38,12 @@ export const CALL_CPU = "server CPU, ms/call";
 /** Lets a statement that a library does not await finish, and closed backends exit. */
 const SETTLE_MS = 40;
 
-interface Case {
-  readonly isNew: boolean;
-  readonly jobs: number;
-}
-
-const CASES: readonly Case[] = [false, true].flatMap((isNew) =>
+const CASES: readonly InvokeTask[] = [false, true].flatMap((isNew) =>
   [0, 1, 100].map((jobs) => ({ isNew, jobs })),
 );
 
 /** Precedes an entry's name in the label of a row. */
-export const casePrefix = ({ isNew, jobs }: Case): string =>
+export const casePrefix = ({ isNew, jobs }: InvokeTask): string =>
   `${isNew ? "new" : "warm"}, ${jobs} due: `;
 
 interface App {
@@ -54,7 +53,7 @@ interface App {
   enqueued: number;
 }
 
-/** Calls per round of a warm case with at most one job. */
+/** Calls per round of a warm case with at most one instant job. */
 const REPEATS = 3;
 const DELAYED_JOBS = 20_000;
 
@@ -64,13 +63,15 @@ const CALL_NOTES: readonly string[] = [
   "Round trips are summed over all connections, and a login counts as one. The times include a second trip for its password. The start is that of the first handler. Server CPU covers all server processes, with autovacuum off. It is only accurate to 10 ms if a connection closes during the call.",
 ];
 
+const againstPgBoss = (bench: BenchContext, setup: AppSetup): Pair =>
+  pair(bench, onSetup(OURS, setup), onSetup(PG_BOSS, setup));
+
+const directPairs = (bench: BenchContext): readonly Pair[] =>
+  DIRECT_SETUPS.map((setup) => againstPgBoss(bench, setup));
+
 const allEntries = (bench: BenchContext): readonly BenchEntry[] =>
   DIRECT_SETUPS.flatMap((setup) =>
-    entriesOf(
-      bench,
-      [pair(bench, onSetup(OURS, setup), onSetup(PG_BOSS, setup))],
-      [onSetup(GRAPHILE, setup)],
-    ),
+    entriesOf(bench, [againstPgBoss(bench, setup)], [onSetup(GRAPHILE, setup)]),
   );
 
 /** By default, node-postgres closes a connection after ten idle seconds, and postgres.js does not. */
@@ -108,7 +109,10 @@ export const serverlessAt2Ms: Benchmark = {
   name: "serverless-2ms",
   title: "Serverless drains",
   delayMs: 2,
-  run: (bench) => measureCases(bench, allEntries(bench), CASES),
+  async run(bench) {
+    const table = await measureCases(bench, allEntries(bench), CASES);
+    return withCpuRatios(table, directPairs(bench), CASES);
+  },
 };
 
 export const serverlessAt10Ms: Benchmark = {
@@ -135,65 +139,87 @@ export const serverlessIdle: Benchmark = {
   },
 };
 
+const ONE_JOB_CASES: readonly InvokeTask[] = CASES.filter(({ jobs }) => jobs === 1);
+
 /** A pooler that tracks prepared statements can keep a drain's plans between calls. */
 export const serverlessBehindPooler: Benchmark = {
   name: "serverless-pooler",
   title: "A drain of one job behind PgBouncer",
   delayMs: 2,
   async run(bench) {
-    if (!pgBouncerTracksStatements())
-      throw new Error(
-        "This benchmark needs PgBouncer 1.21 or later. Set TEST_PGBOUNCER to its path.",
-      );
-    const ours = onSetup(OURS, NODE_POSTGRES);
-    const pairs = [ours, variant(ours, { alwaysPrepares: true }, "prepareBehindProxy")].map(
-      (entry) => pair(bench, entry, onSetup(PG_BOSS, NODE_POSTGRES)),
-    );
-    const cases = CASES.filter(({ jobs }) => jobs === 1);
-    const table = await measureCases(bench, entriesOf(bench, pairs), cases, behindPgBouncer);
-    const rowPairs = cases.flatMap((each) => {
-      const toRow = (entry: BenchEntry | undefined) =>
-        entry && { name: casePrefix(each) + entry.name };
-      return pairs.map(({ ours: { name }, peer, release }) => ({
-        ours: { name: casePrefix(each) + name },
-        peer: toRow(peer),
-        release: toRow(release),
-      }));
-    });
-    const note =
-      "PgBouncer is next to the server, in transaction mode, with `max_prepared_statements = 200`. As by default, it reuses the backend that was released last. Server CPU does not include PgBouncer's.";
-    return withRatios(
-      { ...table, notes: [...table.notes, note] },
-      [CALL_CPU],
-      PG_BOSS.name,
-      rowPairs,
-    );
+    const tracksStatements = pgBouncerTracksStatements();
+    const plain = againstPgBoss(bench, NODE_POSTGRES);
+    const preparing = variant(plain.ours, { alwaysPrepares: true }, "prepareBehindProxy");
+    const pairs = [
+      plain,
+      ...(tracksStatements ? [pair(bench, preparing, plain.peer)] : []),
+      againstPgBoss(bench, {
+        ...POSTGRES_JS_3,
+        settings: { ...POSTGRES_JS_3.settings, prepare: false },
+      }),
+    ];
+    return comparePairs(bench, pairs, ONE_JOB_CASES, behindPgBouncer, [
+      "PgBouncer is next to the server, in transaction mode. As by default, it reuses the backend that was released last. Server CPU does not include PgBouncer's. postgres.js has `prepare: false`.",
+      tracksStatements
+        ? "PgBouncer has `max_prepared_statements = 200`."
+        : "This PgBouncer does not support prepared statements. To measure `prepareBehindProxy`, set `TEST_PGBOUNCER` to version 1.21 or later.",
+    ]);
   },
 };
 
-/** Calls `run` with a context whose URLs lead to the server by some route. */
-type Route = <T>(bench: BenchContext, run: (bench: BenchContext) => Promise<T>) => Promise<T>;
-
-const directly: Route = (bench, run) => run(bench);
-
-const behindPgBouncer: Route = async (bench, run) => {
-  const bouncer = await startPgBouncer(bench.server.directUrl, 2 * POOL_SIZE, {
-    settings: ["max_prepared_statements = 200", "server_round_robin = 0"],
-  });
-  const urlOf = (database: string): string => new URL(database, bouncer.url).href;
-  const delay = await startDelayProxy({ urlOf }, bench.delayMs);
-  try {
-    return await run({ ...bench, delay, server: { ...bench.server, urlOf: delay.urlOf } });
-  } finally {
-    await delay.dispose();
-    await bouncer.stop();
-  }
+export const serverlessOverTls: Benchmark = {
+  name: "serverless-tls",
+  title: "A drain of one job over TLS",
+  delayMs: 2,
+  run: (bench) =>
+    comparePairs(bench, [againstPgBoss(bench, NODE_POSTGRES)], ONE_JOB_CASES, overTls, [
+      "Connections verify the server's certificate and log in with SCRAM, as on most hosts. The proxy cannot read them, so here every trip of a login is counted.",
+    ]),
 };
+
+const LONG_JOB: InvokeTask = { isNew: false, jobs: 1, handlerMs: 2_000 };
+
+/** A drain looks for more jobs while its handlers run, which an instant job does not show. */
+export const serverlessLongJob: Benchmark = {
+  name: "serverless-long",
+  title: "A drain of one job that takes two seconds",
+  delayMs: 2,
+  run: (bench) =>
+    comparePairs(bench, directPairs(bench), [LONG_JOB], directly, [
+      "The handler waits for two seconds before it commits. pg-boss does not look for other jobs in that time.",
+    ]),
+};
+
+async function comparePairs(
+  bench: BenchContext,
+  pairs: readonly Pair[],
+  cases: readonly InvokeTask[],
+  route: Route,
+  notes: readonly string[],
+): Promise<ResultTable> {
+  const table = await measureCases(bench, entriesOf(bench, pairs), cases, route);
+  return withCpuRatios({ ...table, notes: [...table.notes, ...notes] }, pairs, cases);
+}
+
+function withCpuRatios(
+  table: ResultTable,
+  pairs: readonly Pair[],
+  cases: readonly InvokeTask[],
+): ResultTable {
+  const rowPairs = cases.flatMap((each) =>
+    pairs.map(({ ours, peer, release }) => ({
+      ours: { name: casePrefix(each) + ours.name },
+      peer: peer && { name: casePrefix(each) + peer.name },
+      release: release && { name: casePrefix(each) + release.name },
+    })),
+  );
+  return withRatios(table, [CALL_CPU], PG_BOSS.name, rowPairs);
+}
 
 async function measureCases(
   outer: BenchContext,
   entries: readonly BenchEntry[],
-  cases: readonly Case[],
+  cases: readonly InvokeTask[],
   route: Route = directly,
 ): Promise<ResultTable> {
   const samples = createSamples(outer);
@@ -205,16 +231,16 @@ async function measureCases(
       await enqueueAndCall(bench, app, { isNew: false, jobs: POOL_SIZE });
       for (const each of cases) {
         const calls: Sample[] = [];
-        const count = each.isNew || each.jobs > 1 ? 1 : REPEATS;
+        const count = each.isNew || each.jobs > 1 || each.handlerMs ? 1 : REPEATS;
         while (calls.length < count) calls.push(await enqueueAndCall(bench, app, each));
         samples.add(casePrefix(each) + app.name, medians(calls));
       }
     }),
   );
   const table = samples.result([
-    '"Warm" reuses the drain and its pool straight after another call. "New" creates both, in a process that has already loaded the code.',
+    '"Warm" reuses the drain and its pool straight after another call. "New" creates both, in a process that has already loaded the code and defined its jobs, as on Cloudflare Workers.',
     ...CALL_NOTES,
-    `A warm round with at most one job is the median of ${REPEATS} calls.`,
+    `A warm round with at most one instant job is the median of ${REPEATS} calls.`,
   ]);
   const rows = cases.flatMap((each) =>
     table.rows.filter(({ label }) => label.startsWith(casePrefix(each))),
@@ -264,7 +290,7 @@ async function enqueue(app: App, count: number): Promise<void> {
   app.enqueued += count;
 }
 
-async function enqueueAndCall(bench: BenchContext, app: App, each: Case): Promise<Sample> {
+async function enqueueAndCall(bench: BenchContext, app: App, each: InvokeTask): Promise<Sample> {
   await enqueue(app, each.jobs);
   return measureCall(bench, app, each);
 }
@@ -272,12 +298,13 @@ async function enqueueAndCall(bench: BenchContext, app: App, each: Case): Promis
 async function measureCall(
   { server, delay }: BenchContext,
   app: App,
-  { isNew, jobs }: Case,
+  task: InvokeTask,
 ): Promise<Sample> {
+  const { isNew, jobs } = task;
   if (delay === undefined) throw new Error("Counting round trips requires a --delay above 0.");
   const stopRecording = await delay.recordRoundTrips();
   const cpuBeforeMs = childrenCpuMs(server.pid, []);
-  const { calledAt, startedAt, returnedAt } = await app.child.call("invoke", { isNew, jobs });
+  const { calledAt, startedAt, returnedAt } = await app.child.call("invoke", task);
   await sleep(SETTLE_MS);
   const cpuMs = childrenCpuMs(server.pid, []) - cpuBeforeMs;
   const trips = await stopRecording();

@@ -12,7 +12,7 @@ export interface AppSetup {
 }
 
 export const NODE_POSTGRES: AppSetup = { name: "node-postgres", settings: {} };
-const POSTGRES_JS_3: AppSetup = {
+export const POSTGRES_JS_3: AppSetup = {
   name: "postgres.js 3.4",
   settings: { driver: "postgres.js 3.4" },
 };
@@ -111,7 +111,7 @@ export function withReleaseRatio(table: ResultTable, column: string): ResultTabl
 }
 
 /** `divisors` maps a row's label to that of the row by which it is divided. */
-function withRatio(
+export function withRatio(
   table: ResultTable,
   column: string,
   against: string,

@@ -13,7 +13,7 @@ import {
   onRelease,
 } from "./entries.js";
 import { WORKERS } from "./fleet.js";
-import { IDLE, NODE_SHARE, quietFleet, SERVER_SHARE } from "./fleet-benchmark.js";
+import { idleWorkers, NODE_SHARE, SERVER_SHARE } from "./fleet-benchmark.js";
 import {
   batchCommits,
   commitsAt2Ms,
@@ -140,10 +140,10 @@ export function renderSummary(records: readonly NamedResult[]): string {
 function describeIdleCost(records: readonly NamedResult[]): readonly string[] {
   const sentences = [OURS, GRAPHILE].flatMap(({ name }) => {
     const [server, node] = [SERVER_SHARE, NODE_SHARE].map((column) =>
-      findCell(records, quietFleet.name, `${name}, ${IDLE}`, column),
+      findCell(records, idleWorkers.name, name, column),
     );
     if (server === undefined) return [];
-    return `With ${name}, ${WORKERS} idle workers together use ${formatCell(server)}% of a core on the server, and ${formatCell(node)}% in Node.`;
+    return `With ${name}, ${WORKERS} idle workers with default settings together use ${formatCell(server)}% of a core on the server, and ${formatCell(node)}% in Node.`;
   });
   return sentences.length === 0 ? [] : [sentences.join(" ")];
 }

@@ -10,6 +10,7 @@ import {
   type Library,
   openApp,
   type RunJobs,
+  type Transaction,
   writeBatch,
   writeEffect,
 } from "./app.js";
@@ -62,9 +63,14 @@ function createAppQueue({ names, settings: { queues, alwaysPrepares } }: App) {
   });
 }
 
+/** An app creates its queue once, even if it opens a pool for each call. */
+let sharedQueue: ReturnType<typeof createAppQueue> | undefined;
+
 function createAdapter(app: App, migrate: Library["install"]): Library {
   const { db, names, concurrency, settings } = app;
-  const queue = createAppQueue(app);
+  sharedQueue ??= createAppQueue(app);
+  const queue = sharedQueue;
+  const write = settings.awaitsInsert ? awaitEffect : writeEffect;
   const toEnqueueItem = ({ n, key, nameIndex }: Job) => ({
     name: names[nameIndex] ?? "",
     payload: { n },
@@ -73,7 +79,7 @@ function createAdapter(app: App, migrate: Library["install"]): Library {
   const single =
     (run: RunJobs): HandlerFor<typeof queue, string, Database> =>
     ({ payload: { n }, commit }) =>
-      run([n], () => commit((tx) => writeEffect(tx, n)));
+      run([n], () => commit((tx) => write(tx, n)));
   return {
     async install() {
       await migrate();
@@ -113,6 +119,10 @@ function createAdapter(app: App, migrate: Library["install"]): Library {
       return createWorker({ queue, db, concurrency, handlers, pollInterval }).start();
     },
   };
+}
+
+async function awaitEffect(tx: Transaction, n: number): Promise<void> {
+  await writeEffect(tx, n);
 }
 
 const jobNumbers = (jobs: readonly { readonly payload: Pick<Job, "n"> }[]): readonly number[] =>

@@ -3,6 +3,7 @@
  * transaction that inserts an order, and each job inserts one row into `effects`.
  */
 import { randomUUID } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import { integer, pgTable, text } from "drizzle-orm/pg-core";
 import type { TxOf } from "drizzle-queue";
@@ -56,9 +57,9 @@ const TABLES = `
 
 const SEED_BATCH = 5_000;
 
-export async function writeEffect(tx: Transaction, n: number): Promise<void> {
-  await tx.insert(effects).values({ n });
-}
+/** Returns a query that starts when it is awaited. */
+export const writeEffect = (tx: Transaction, n: number): Promise<unknown> =>
+  tx.insert(effects).values({ n });
 
 export async function writeBatch(tx: Transaction, numbers: readonly number[]): Promise<void> {
   await tx.execute(sql`insert into effects select unnest(${sql.param(numbers)}::int[])`);
@@ -86,6 +87,7 @@ export function openApp(options: ContenderOptions, create: (app: App) => Library
   });
   let started = 0;
   let drain: ((jobs: number) => Promise<unknown>) | undefined;
+  let waitMs = 0;
   const startedAt: number[] = [];
   return {
     async install() {
@@ -111,9 +113,11 @@ export function openApp(options: ContenderOptions, create: (app: App) => Library
         if (reportsStart) await write();
       });
     },
-    async runDue(jobs) {
+    async runDue(jobs, handlerMs) {
+      waitMs = handlerMs;
       drain ??= library.createDrain(async (_, write) => {
         startedAt.push(clockMs());
+        if (waitMs > 0) await sleep(waitMs);
         await write();
       });
       await drain(jobs);
