@@ -2,6 +2,7 @@
 import { withResolvers } from "../../base/with-resolvers.js";
 import type { Row } from "../executor.js";
 import type { Sql } from "../statements/statement.js";
+import type { LastWrite } from "./last-write.js";
 import type { PrepareProtocol, StatementCache } from "./statement-cache.js";
 
 /** The wire protocol API that node-postgres exposes to custom query objects, such as cursors. */
@@ -52,16 +53,19 @@ export interface PipelineResult {
 /**
  * Sends statements in one round trip and awaits all results. Booleans are parsed, and all other
  * values are returned as strings.
+ *
+ * @param write Goes first, unprepared, and takes its own answer. If it fails, the rest are skipped.
  */
 export async function sendPipeline(
   client: Client,
   cache: StatementCache,
   statements: readonly Sql[],
+  write?: LastWrite,
 ): Promise<PipelineResult> {
   const { promise, resolve } = withResolvers<PipelineResult>();
-  await client.query(createPipeline(cache, statements, resolve));
+  await client.query(createPipeline(cache, statements, resolve, write));
   const result = await promise;
-  if (result.error !== undefined) cache.recordError(result.error);
+  if (result.error !== undefined && !write?.hasFailed) cache.recordError(result.error);
   return result;
 }
 
@@ -76,6 +80,8 @@ const BOOLEAN_OID = 16;
 const columnsBySql = new Map<string, readonly Column[]>();
 
 const getText = (sql: Sql): string => (typeof sql === "string" ? sql : sql.text);
+
+const encode = (value: unknown): string | null => value?.toString() ?? null;
 
 /** Decodes a DataRow message. */
 function readRow(columns: readonly Column[], fields: readonly (string | null)[]): Row {
@@ -95,21 +101,32 @@ function createPipeline(
   cache: StatementCache,
   statements: readonly Sql[],
   resolve: (result: PipelineResult) => void,
+  write: LastWrite | undefined,
 ) {
   const results: Row[][] = [];
   const texts = statements.map(getText);
   let rows: Row[] = [];
+  const held = write?.query;
+  let unanswered = write;
   return {
     /** Used only by tracers, which display the SQL. */
     text: texts.join("; "),
     /** The client and tracers wrap this callback to observe completion. */
-    callback: (error?: Error): void => resolve({ rows: results, error: error ?? undefined }),
+    callback(error?: Error): void {
+      unanswered?.fail(error);
+      resolve({ rows: results, error: error ?? undefined });
+    },
     submit(wire: WireProtocol): void {
       wire.stream?.cork?.();
+      if (held !== undefined) {
+        const statement = cache.parse(wire, held.config.text);
+        wire.bind({ statement, values: held.values.map(encode) });
+        wire.execute({});
+      }
       for (const sql of statements) {
         const statement = cache.parse(wire, sql);
         const values = typeof sql === "string" ? [] : sql.values;
-        wire.bind({ statement, values: values.map((value) => value?.toString() ?? null) });
+        wire.bind({ statement, values: values.map(encode) });
         if (typeof sql !== "string" && !columnsBySql.has(sql.text)) wire.describe({ type: "P" });
         wire.execute({});
       }
@@ -122,8 +139,10 @@ function createPipeline(
     handleDataRow({ fields }: { readonly fields: readonly (string | null)[] }): void {
       rows.push(readRow(columnsBySql.get(texts[results.length] ?? "") ?? [], fields));
     },
-    handleCommandComplete(): void {
-      results.push(rows);
+    handleCommandComplete({ text }: { readonly text: string }): void {
+      if (unanswered === undefined) results.push(rows);
+      else unanswered.complete(text);
+      unanswered = undefined;
       rows = [];
     },
     handleError(error: Error): void {

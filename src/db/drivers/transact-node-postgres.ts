@@ -69,7 +69,7 @@ export async function transactOnNodePostgres(
     client.cache?.recordBackend(beginRow, client.proxy.processID, driver.prepareMode);
     hasWorkStarted = true;
     const methods = client.beginRow
-      ? { executor: client, runBeforeCommit: client.runBeforeCommit }
+      ? { executor: client, runBeforeCommit: client.runBeforeCommit, holdWrite: client.holdWrite }
       : { executor: drizzleExecutor(tx) };
     return work(tx, { beginRow: beginRow ?? {}, isWrapped, isLost, abort, ...methods });
   };

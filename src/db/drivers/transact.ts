@@ -36,6 +36,11 @@ export interface TransactionConnection {
   readonly executor: Executor;
   /** Present if statements can be pipelined with COMMIT. */
   readonly runBeforeCommit?: RunBeforeCommit | undefined;
+  /**
+   * Takes what a callback has returned. Awaiting the result gives a `LastWrite`, which is sent with
+   * the next statement, or else what awaiting `returned` would have given.
+   */
+  readonly holdWrite?: ((returned: unknown) => unknown) | undefined;
   /** Whether the driver pipelines concurrent queries, after one without parameters. */
   readonly pipelinesQueries?: boolean;
 }

@@ -1,8 +1,8 @@
 /**
  * Stands between Drizzle and a node-postgres client for one transaction (ADR 0065).
  *
- * Invariant: COMMIT is sent only when Drizzle sends it, and the client never returns to its pool
- * inside a transaction.
+ * Invariant: COMMIT is sent only when Drizzle sends it, nothing overtakes a held write, and the
+ * client never returns to its pool inside a transaction.
  */
 import { monotonicMs, timing, withDeadline } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
@@ -12,6 +12,7 @@ import { toLoggableError } from "../errors/statement-error.js";
 import type { Executor, Row, Statement } from "../executor.js";
 import { missingGrantsHint } from "../grants/missing-grants.js";
 import type { Sql } from "../statements/statement.js";
+import { getPlainCommand, LastWrite } from "./last-write.js";
 import { parseRollback } from "./parse-rollback.js";
 import { type Client, type PipelineResult, sendPipeline } from "./pipeline.js";
 import { StatementCache } from "./statement-cache.js";
@@ -31,6 +32,9 @@ const PLAIN_BEGIN = /^begin( isolation level (repeatable read|serializable))?$/;
 /** The longest delay that a timer accepts. */
 const NO_TIMEOUT_MS = 2 ** 31 - 1;
 
+/** Read at startup, so that a test with fake timers does not hang. */
+const { setImmediate } = globalThis;
+
 export class TransactionClient implements Executor {
   /** What Drizzle receives instead of the client. */
   readonly proxy: Client;
@@ -48,6 +52,8 @@ export class TransactionClient implements Executor {
   #inFlight = 0;
   #isRolledBack = false;
   #sendDelayed: ((...more: string[]) => Promise<PipelineResult>) | undefined;
+  /** Set while Drizzle starts the query, and then until anything is sent. */
+  #write: LastWrite | undefined;
   #destroyReason: Error | undefined;
 
   /**
@@ -82,6 +88,38 @@ export class TransactionClient implements Executor {
     return (await promise).rows;
   };
 
+  /** Not with `query_timeout`, after which the app expects a rollback. */
+  readonly holdWrite = (query: unknown): unknown => {
+    const { connectionParameters, constructor } = Object(this.#client);
+    const command = getPlainCommand(query);
+    if (!command || !constructor.Query || connectionParameters?.query_timeout) return query;
+    return this.#hold(query as PromiseLike<unknown>, new LastWrite(constructor.Query, command));
+  };
+
+  /**
+   * A helper that the callback has not awaited may still send queries, which belong in the
+   * transaction. So the write starts when `await` would start it, and goes alone if the connection
+   * is used in the same turn of the event loop.
+   */
+  async #hold(query: PromiseLike<unknown>, write: LastWrite): Promise<unknown> {
+    await Promise.resolve();
+    if (!this.isBusy) this.#write = write;
+    try {
+      write.result = Promise.resolve(query.then((result) => result));
+    } finally {
+      if (write.query === undefined) this.#write = undefined;
+    }
+    write.result.catch(() => undefined);
+    if (this.#write === write) await new Promise(setImmediate);
+    return this.#write === write ? write : write.result;
+  }
+
+  #takeWrite(): LastWrite | undefined {
+    const write = this.#write;
+    this.#write = undefined;
+    return write;
+  }
+
   /** Sends the statements of `runBeforeCommit`, if they are still waiting. */
   flush(): void {
     void this.#sendDelayed?.();
@@ -101,14 +139,17 @@ export class TransactionClient implements Executor {
       this.#sendInOrder(() => this.#client.query(query, ...values));
     if (text === "commit") return this.#commit(send);
     this.flush();
-    if ((!this.#last || this.#isRolledBack) && /^begin\b/i.test(text))
-      return this.#begin(text, send);
+    if (this.#isBegin(text)) return this.#begin(text, send);
     if (parseRollback(text) === "transaction") return this.#rollback(text, send);
     // Another branch of a callback that has thrown may still write, and the retry would double that.
     if (this.#isRolledBack && text !== config) return Promise.reject(abortedTransactionError());
-    const sent = send();
+    const sent = this.#write?.hold(Object(config), values[0], send) ?? send();
     // For a cursor or COPY stream, node-postgres returns the object, which reports its own end.
     return typeof submit === "function" ? config : sent;
+  }
+
+  #isBegin(text: string): boolean {
+    return (!this.#last || this.#isRolledBack) && /^begin\b/i.test(text);
   }
 
   #begin(text: string, send: Send): Promise<unknown> {
@@ -161,7 +202,9 @@ export class TransactionClient implements Executor {
     const cache = (this.cache ??= StatementCache.forClient(this.#client));
     const all = [...statements, ...more];
     const sentAtMs = monotonicMs();
-    const result = await this.#sendInOrder(() => sendPipeline(this.#client, cache, all));
+    const write = this.#takeWrite();
+    const result = await this.#sendInOrder(() => sendPipeline(this.#client, cache, all, write));
+    if (result.error && write?.hasFailed) throw result.error;
     // Of several statements, the first only switches the role.
     const [first, main = first] = statements;
     if (main && !result.error) cache.recordRun(main, sentAtMs);
@@ -173,6 +216,7 @@ export class TransactionClient implements Executor {
 
   /** Waits for earlier queries. node-postgres would queue them too, with a deprecation warning. */
   #sendInOrder<T>(send: () => Promise<T>): Promise<T> {
+    this.#takeWrite()?.sendAlone();
     this.#inFlight += 1;
     const sent = (this.#last ?? Promise.resolve()).then(send);
     const onEnd = (): void => void (this.#inFlight -= 1);

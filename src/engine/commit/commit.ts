@@ -7,6 +7,7 @@
  */
 
 import type { Emit } from "../../base/events.js";
+import { LastWrite } from "../../db/drivers/last-write.js";
 import type { Executor } from "../../db/executor.js";
 import type { AttemptErrorCode } from "../../errors.js";
 import { assertCommitCompletes } from "../attempt/stopped-early.js";
@@ -53,13 +54,16 @@ export function createCommit(options: CommitDeps): CommitJobFn {
       isolationLevel,
       effect: (tx, _, callApp) =>
         runCommitCallback(leased, tx, () => callApp(() => effect(tx as never))),
+      // A handler that has its signal may be refused after an abort, which the server cannot see.
+      mayHoldWrite: () => leased.definition.result === undefined && !leased.usageTrackedSignal,
       guard: (executor, result) => completeJob(options, leased, executor, result),
       evidence: () => ({ attempt: leased.job }),
       onCommitInDoubt: () => leased.recordCommit("unknown"),
     });
     leased.recordCommit(transaction.status);
-    if (transaction.status === "committed") return transaction.result;
-    throw transaction.error;
+    if (transaction.status !== "committed") throw transaction.error;
+    const { result } = transaction;
+    return result instanceof LastWrite ? result.getCommittedResult() : result;
   };
 }
 

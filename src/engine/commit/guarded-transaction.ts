@@ -10,6 +10,7 @@ import { unwrapDriverError } from "../../base/sanitize-error.js";
 import { monotonicMs, timing } from "../../base/time.js";
 import { withResolvers } from "../../base/with-resolvers.js";
 import { getBackendState, watchForLostResponse } from "../../db/connections/lost-response.js";
+import { LastWrite } from "../../db/drivers/last-write.js";
 import type { TransactionEnd } from "../../db/drivers/transact.js";
 import type { RunBeforeCommit } from "../../db/drivers/transaction-client.js";
 import {
@@ -86,6 +87,11 @@ export interface GuardedWork<T> {
   ) => Promise<void>;
   readonly isolationLevel?: IsolationLevel | undefined;
   /**
+   * Whether `guard` may start before the write that the callback has returned is answered. The
+   * effect's result can then be a `LastWrite`.
+   */
+  readonly mayHoldWrite?: () => boolean;
+  /**
    * Verifies the lease in a single statement, or throws. Omit it if `effect` runs only library
    * statements, and checks the lease itself.
    *
@@ -112,6 +118,8 @@ interface Call<T> {
   /** Set once the guard has passed, or may have passed without a response. */
   pendingCommit?: { readonly result: T } | undefined;
   returned?: unknown;
+  /** Set if the effect's result is a write that is sent with the guard. */
+  write?: LastWrite;
   /** Resolves when a pipelined guard has ended, which is after the call. */
   guarding?: Promise<void>;
   /** What the work threw. The driver or a wrapper may reject with another error. */
@@ -162,7 +170,8 @@ export async function runGuardedTransaction<T>(
       if (hasNoLevel) assertPlainDefault(link.defaultLevel);
       const result = await runWork(options, leased, work, { tx, call, state });
       // A wrapper that we did not detect would also resolve with nothing if it hid an error.
-      call.returned = link.isWrapped ? result : (result ?? {});
+      const value = call.write ? undefined : result;
+      call.returned = link.isWrapped ? value : (value ?? {});
       return call.returned;
     } catch (error) {
       if (work.limitMs === undefined) tryOrUndefined(() => explainStatementTimeout(call, error));
@@ -230,9 +239,13 @@ function chooseError(call: Call<unknown> | undefined, end: End): unknown {
   if (call?.failure === undefined)
     return "error" in end ? end.error : new Error(NOT_COMMITTED_MESSAGE);
   const { error } = call.failure;
-  if ("value" in end || error === end.error || call.guarding) return error;
+  if ("value" in end || error === end.error || hasStoppedCommit(call, end.error)) return error;
   return isAttemptError(error) || isFromAbortedTransaction(end.error) ? error : end.error;
 }
+
+/** Whether `error` only says that COMMIT failed, because a statement sent with it did. */
+const hasStoppedCommit = ({ write, guarding }: Call<unknown>, error: unknown): boolean =>
+  write?.hasFailed ? Object(error).query === "commit" : guarding !== undefined;
 
 /** The handler still gets the driver's own error, since it may test its class and code. */
 function explainStatementTimeout(call: Call<unknown>, thrown: unknown): void {
@@ -283,8 +296,13 @@ async function runWork<T>(
   const result = await work.effect(tx, hasAppRole ? executor : link.executor, (callback) => {
     assertActive();
     state.hasCallbackStarted = true;
-    return callback();
+    const returned = callback();
+    // These may lock the job's row, which must stay free while the write waits.
+    const hasMoreStatements = work.beforeGuard !== undefined || leased.output !== undefined;
+    if (!link.holdWrite || hasMoreStatements || !work.mayHoldWrite?.()) return returned;
+    return link.holdWrite(returned);
   });
+  if (result instanceof LastWrite) call.write = result;
   assertActive();
   if (effectNeedsQueueRole) await link.executor.run(SWAP_ROLES);
   if (work.beforeGuard !== undefined) await work.beforeGuard(executor);
@@ -315,7 +333,10 @@ function startPipelinedGuard(
   };
   call.guarding = guard(run).then(
     () => resolve(),
-    (error: unknown) => {
+    async (guardError: unknown) => {
+      const failed = call.write?.hasFailed ? call.write : undefined;
+      const error = failed ? await failed.result.catch((cause: unknown) => cause) : guardError;
+      if (failed) tryOrUndefined(() => explainStatementTimeout(call, error));
       recordFailure(call, error);
       reject(error);
     },

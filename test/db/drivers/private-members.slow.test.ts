@@ -6,7 +6,7 @@
 import { once } from "node:events";
 import { pathToFileURL } from "node:url";
 import { sql } from "drizzle-orm";
-import { withReplicas } from "drizzle-orm/pg-core";
+import { integer, pgTable, withReplicas } from "drizzle-orm/pg-core";
 import { drizzle as drizzlePglite } from "drizzle-orm/pglite";
 import pg from "pg";
 import postgres from "postgres";
@@ -17,6 +17,7 @@ import {
   isDrizzlePool,
   isOnPGlite,
 } from "../../../src/db/drivers/drizzle-postgres.js";
+import { getPlainCommand, LastWrite } from "../../../src/db/drivers/last-write.js";
 import { sendPipeline } from "../../../src/db/drivers/pipeline.js";
 import { queryTogether } from "../../../src/db/drivers/query-together.js";
 import { StatementCache } from "../../../src/db/drivers/statement-cache.js";
@@ -142,6 +143,17 @@ describe("drizzle-orm/node-postgres", () => {
     await db.transaction(async (tx) => tx.rollback()).catch(() => undefined);
     expect(texts).toEqual(["begin", "commit", "begin", "rollback"]);
     expect(Object(db).session.options.logger).toBe(logger);
+  });
+
+  test("a builder's config.returning, and Client.Query's handlers: last-write.ts", async () => {
+    const insert = () =>
+      drizzle({ client: database.pool })
+        .insert(pgTable("t", { n: integer() }))
+        .values({ n: 1 });
+    expect([insert(), insert().returning()].map(getPlainCommand)).toEqual(["INSERT", undefined]);
+    const write = new LastWrite(Object(pg.Client).Query, "INSERT");
+    write.complete("INSERT 0 7");
+    expect(await write.result).toMatchObject({ command: "INSERT", rowCount: 7, rows: [] });
   });
 
   test("pool.Client and pool.options: node-postgres.ts", () => {

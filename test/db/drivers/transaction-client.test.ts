@@ -4,7 +4,7 @@ import { TransactionClient } from "../../../src/db/drivers/transaction-client.js
 /** The members of our pipelined query that a node-postgres client uses. */
 interface Pipeline {
   readonly text: string;
-  handleCommandComplete(): void;
+  handleCommandComplete(message: { text: string }): void;
   handleError(error: Error): void;
 }
 
@@ -19,7 +19,8 @@ function createClient(error = new Error("unused"), successCount = 0) {
     query(query: object) {
       const pipeline = query as Pipeline;
       sent.push(pipeline.text);
-      for (let n = 0; n < successCount; n += 1) pipeline.handleCommandComplete();
+      for (let n = 0; n < successCount; n += 1)
+        pipeline.handleCommandComplete({ text: "SELECT 0" });
       pipeline.handleError(error);
       return Promise.resolve();
     },

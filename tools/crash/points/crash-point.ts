@@ -143,6 +143,8 @@ const STEP_POINTS: readonly CrashPoint[] = [
 
 /** The guard, a role switch and COMMIT are pipelined, so a guard that executes also commits. */
 const COMMIT_GUARD_PATTERN = /^with done as/;
+/** A write that the callback has returned is the first statement of that pipeline. */
+const LAST_WRITE_PATTERN = /^with "debit" as/;
 const SET_ROLE_PATTERN = /^select set_config\('role'/;
 const TRANSACTION_INFO_PATTERN = /^select pg_backend_pid\(\) as backend, case/;
 
@@ -282,6 +284,20 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
   },
   { name: "effect", by: "worker", statement: /^insert into ledger\.effects/ },
   { name: "account", by: "worker", statement: /^update ledger\.accounts set balance = balance \+/ },
+  { name: "last write", by: "worker", statement: LAST_WRITE_PATTERN },
+  { name: "a later last write", by: "worker", statement: LAST_WRITE_PATTERN, nth: 2 },
+  {
+    name: "last write: role switch",
+    by: "worker",
+    statement: SET_ROLE_PATTERN,
+    follows: LAST_WRITE_PATTERN,
+  },
+  {
+    name: "last write: evidence",
+    by: "worker",
+    statement: /^read_evidence/,
+    after: { statement: LAST_WRITE_PATTERN, deed: "answer-lost" },
+  },
   { name: "external effect", by: "worker", statement: /ledger\.outside/ },
   { name: "row of a follow-up", by: "worker", statement: /^insert into ledger\.orders/ },
   {

@@ -1,5 +1,6 @@
-import { sql } from "drizzle-orm";
+import { eq, sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
+import { bigint, integer, pgSchema, text } from "drizzle-orm/pg-core";
 import type { HandlerJob, Step } from "drizzle-queue/worker";
 import type pg from "pg";
 import type { AttemptEntry } from "../ledger/entries.js";
@@ -41,7 +42,7 @@ export interface Context {
   readonly payload: Payload;
   readonly job: HandlerJob;
   readonly signal: AbortSignal;
-  readonly commit: (writeEffect: (tx: Tx) => Promise<void>) => Promise<unknown>;
+  readonly commit: (writeEffect: (tx: Tx) => PromiseLike<unknown>) => Promise<unknown>;
   readonly step: CrashStep;
   readonly progress: (progress: { readonly note: string }) => void;
   readonly output: { write(chunk: string): void };
@@ -110,4 +111,38 @@ export async function writeEffect(
   await tx.execute(
     sql`update ledger.accounts set balance = balance + 1 where id = ${account + ACCOUNTS_PER_SIDE}::int`,
   );
+}
+
+const ledger = pgSchema("ledger");
+const accounts = ledger.table("accounts", { id: integer(), balance: bigint({ mode: "number" }) });
+const effects = ledger.table("effects", {
+  no: bigint({ mode: "number" }),
+  jobId: bigint("job_id", { mode: "number" }),
+  attempt: integer(),
+  version: integer(),
+  who: text(),
+});
+
+/** The same effect as one unstarted query, which `commit` sends together with its guard. */
+export function buildEffect(
+  tx: Tx,
+  { payload: { no }, job, version, tools }: AttemptInfo & { readonly tools: HandlerDeps },
+): PromiseLike<unknown> {
+  const debit = tx.$with("debit").as(
+    tx
+      .update(accounts)
+      .set({ balance: sql`balance - 1` })
+      .where(eq(accounts.id, getDebitAccount({ no })))
+      .returning({ id: accounts.id }),
+  );
+  // Reading `debit` locks the accounts in the same order as `writeEffect` does.
+  const credit = tx.$with("credit").as(
+    tx
+      .update(accounts)
+      .set({ balance: sql`balance + 1` })
+      .where(eq(accounts.id, sql`(select id + ${ACCOUNTS_PER_SIDE} from debit)`))
+      .returning({ id: accounts.id }),
+  );
+  const row = { no, jobId: job.id, attempt: job.attempt, version, who: tools.who };
+  return tx.with(debit, credit).insert(effects).values(row);
 }

@@ -9,6 +9,7 @@ import { THROTTLE_QUEUE_EVERY } from "../plan/rates.js";
 import type { JobKind } from "../plan/workload.js";
 import {
   type Attempt,
+  buildEffect,
   type Context,
   getErrorCode,
   type HandlerDeps,
@@ -30,6 +31,7 @@ export function createHandlers(tools: HandlerDeps) {
   const commitHandler = withLogging(async (attempt) =>
     attempt.commit((tx) => writeEffect(tx, attempt)),
   );
+  const lastWriteHandler = (context: unknown) => commitLastWrite(tools, context as Context);
   const flakyHandler = withLogging(async (attempt) => {
     if (attempt.job.attempt <= attempt.payload.fails) throw new PlannedError("as planned");
     await attempt.commit((tx) => writeEffect(tx, attempt));
@@ -42,10 +44,10 @@ export function createHandlers(tools: HandlerDeps) {
   });
   return {
     effect: commitHandler,
-    delayed: commitHandler,
+    delayed: lastWriteHandler,
     long: commitHandler,
     unwanted: commitHandler,
-    keyed: commitHandler,
+    keyed: lastWriteHandler,
     blocking: withLogging(async (attempt) => {
       // Block only once: a job that always blocks for longer than its lease could never finish.
       if (attempt.version === 1) blockEventLoop(attempt.payload.workMs);
@@ -166,6 +168,21 @@ async function runLoggedAttempt(
     return returned;
   } catch (error) {
     logEnd(getErrorCode(error, signal));
+    throw error;
+  }
+}
+
+/** Takes its signal only afterwards, since `commit` would otherwise send the write by itself. */
+async function commitLastWrite(tools: HandlerDeps, context: Context): Promise<void> {
+  const { payload, job } = context;
+  const attempt = { payload, job, version: tools.getLeaseVersion(job.id), tools };
+  const logEnd = logAttemptStart(tools, attempt);
+  try {
+    await pauseFor(payload.workMs);
+    await context.commit((tx) => buildEffect(tx, attempt));
+    logEnd("good");
+  } catch (error) {
+    logEnd(getErrorCode(error, context.signal));
     throw error;
   }
 }

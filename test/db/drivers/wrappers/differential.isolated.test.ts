@@ -6,7 +6,7 @@
  * `npm run test:matrix -- drizzle-1.0 drizzle-1.0-pg --project isolated drivers/wrappers`
  */
 import { AsyncLocalStorage } from "node:async_hooks";
-import { isDeepStrictEqual } from "node:util";
+import { inspect, isDeepStrictEqual } from "node:util";
 import pg from "pg";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { createGate } from "../../../support/fixture.js";
@@ -21,7 +21,7 @@ import {
   onDb,
   onSession,
 } from "./drizzle-shapes.js";
-import { takeRows, write } from "./ledger.js";
+import { buildWrite, takeRows, write } from "./ledger.js";
 import type { Interceptor, Shape } from "./shape.js";
 import { STACKS, type Tx } from "./stacks.js";
 import { TIMEOUTS, type Timeout } from "./timeouts.js";
@@ -111,6 +111,37 @@ const runTimeoutJob = (site: Site, timeout: Timeout, warmUpCommits: number) =>
     }),
   );
 
+/** Commits a write that succeeds and one that fails, in the given form. */
+const commitOneWrite = (site: Site, shape: Shape, form: "returned" | "awaited") =>
+  withApp(site, shape, (app) =>
+    withWorker(app, async (worker) => {
+      if (shape.isLate) app.install();
+      const results = [];
+      for (const note of ["first", null]) {
+        const build: Callback = (tx) => buildWrite(tx, note);
+        const callback: Callback = form === "returned" ? build : async (tx) => build(tx, 1);
+        const { outcome, status } = await worker.run("commit", callback);
+        await waitUntilIdle(site, app.name);
+        const rows = await takeRows(site.observer, app.name);
+        results.push({
+          outcome: inspect(outcome, { depth: 1 }).replace(/_types: .*?RowCtor/s, "RowCtor"),
+          status,
+          rows,
+        });
+      }
+      return { results, pool: await app.inspect() };
+    }),
+  );
+
+/** What differs for an undetected wrapper that acts before the server has answered the write. */
+const BEFORE_THE_ANSWER: Record<string, [string | RegExp, string]> = {
+  "a disguised session.transaction audits the callback's value, and rolls back a failure": [
+    /audit {.*?} \|/,
+    "audit {} |",
+  ],
+  "a disguised session.transaction throws after the callback": ["23502", "Error: Over quota."],
+};
+
 const BUG = "tenant is not a function";
 
 /** Throws only once, so that a retry would succeed and hide the bug. */
@@ -151,6 +182,17 @@ describe.each(STACKS.map((stack) => [stack.title, stack] as const))("%s", (_, st
     shapes
       .filter(({ drivers }) => drivers?.includes(stack.driver) ?? true)
       .map((shape) => [shape.name, shape] as const);
+
+  // Only node-postgres sends a returned write together with the guard.
+  test.each(stack.driver === "pg" ? casesOf([...DRIZZLE_SHAPES, ...DRIVER_SHAPES]) : [])(
+    "a returned write matches an awaited one: %s",
+    async (_, shape) => {
+      const returned = await commitOneWrite(site, shape, "returned");
+      const awaited = await commitOneWrite(site, shape, "awaited");
+      const [from, to] = BEFORE_THE_ANSWER[shape.name] ?? ["", ""];
+      expect(returned).toEqual(JSON.parse(JSON.stringify(awaited).replace(from, to)));
+    },
+  );
 
   test.each(casesOf([...DRIZZLE_SHAPES, ...DRIVER_SHAPES]))(
     "commit matches db.transaction: %s",

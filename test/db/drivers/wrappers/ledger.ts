@@ -19,8 +19,10 @@ export const WAIT_FOR_LOCK_SQL = `select ${APP_LOCK}::text`;
 
 const ledger = pgTable("ledger", { note: text() });
 
+export const buildWrite = (tx: Tx, note: string | null) => tx.insert(ledger).values({ note });
+
 export async function write(tx: Tx, note: string): Promise<void> {
-  await tx.insert(ledger).values({ note });
+  await buildWrite(tx, note);
 }
 
 export const createLedger = (db: Db): Promise<void> =>

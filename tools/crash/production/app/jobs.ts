@@ -2,6 +2,7 @@ import { randomUUID } from "node:crypto";
 import { setTimeout as pauseFor } from "node:timers/promises";
 import { sql } from "drizzle-orm";
 import type { NodePgDatabase } from "drizzle-orm/node-postgres";
+import { pgTable, text } from "drizzle-orm/pg-core";
 import { createQueue, defineJob } from "drizzle-queue";
 import type { BatchHandlerFor, HandlerFor } from "drizzle-queue/worker";
 import { z } from "zod";
@@ -44,6 +45,8 @@ export async function insertWrite(
   return { item, caller, token };
 }
 
+const appWrites = pgTable("app_writes", { item: text(), caller: text(), token: text() });
+
 type AppHandlers = {
   readonly [Name in "plain" | "keyed" | "child" | "durable" | "parent"]: HandlerFor<
     AppQueue,
@@ -64,7 +67,13 @@ export function createHandlers({ random, acknowledge }: App): AppHandlers {
     for (const write of writes) acknowledge(write);
   };
   return {
-    plain: commitItem,
+    // On node-postgres, this form sends the write together with the guard and COMMIT.
+    async plain({ payload: { item }, commit }) {
+      await work();
+      const write: NewWrite = { item, caller: "commit", token: randomUUID() };
+      await commit((tx) => tx.insert(appWrites).values(write));
+      acknowledge(write);
+    },
     keyed: commitItem,
     child: commitItem,
     batched: {
