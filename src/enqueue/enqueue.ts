@@ -10,7 +10,12 @@ import { invalidOption } from "../base/options.js";
 import { notifyDbActivity } from "../db/destination.js";
 import { preparedExecutor } from "../db/drivers/prepared-executor.js";
 import type { PrepareMode } from "../db/drivers/statement-cache.js";
-import { isTransaction, type PgExecutor, toLazyDrizzleQuery } from "../db/executor.js";
+import {
+  type Executor,
+  isTransaction,
+  type PgExecutor,
+  toLazyDrizzleQuery,
+} from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import { callExecutor } from "../db/transactions/caller-transaction.js";
 import { requireDbOrTransaction, requireTransaction } from "../db/transactions/real-transaction.js";
@@ -51,7 +56,8 @@ export function createEnqueue<M extends JobMap, C = never>(deps: EnqueueDeps): E
     },
     async enqueueMany(tx: PgExecutor, items: readonly EnqueueItem<JobMap>[]) {
       requireTransaction("enqueueMany", tx);
-      return insertJobBatch(deps, tx, prepareEnqueueBatch(deps, items));
+      const jobs = prepareEnqueueBatch(deps, items);
+      return insertJobBatch(deps, tx, jobs, { executor: enqueueExecutor(deps, tx, jobs.length) });
     },
     async enqueueNow(db: PgExecutor, name: string, payload: unknown, options?: EnqueueOptions) {
       requireDbOrTransaction("enqueueNow", db);
@@ -70,6 +76,13 @@ export function createEnqueue<M extends JobMap, C = never>(deps: EnqueueDeps): E
   return methods as unknown as Enqueue<M, C>;
 }
 
+/** A stale plan scans a table once for each job, so a larger batch is planned every time. */
+const MAX_PREPARED_JOBS = 10;
+
+/** Creates the executor of a call that inserts `count` jobs. */
+export const enqueueExecutor = (deps: EnqueueDeps, db: PgExecutor, count: number): Executor =>
+  callExecutor(db, preparedExecutor(db, count > MAX_PREPARED_JOBS ? "never" : deps.prepareMode));
+
 async function insertOne(
   deps: EnqueueDeps,
   db: PgExecutor,
@@ -79,7 +92,7 @@ async function insertOne(
   // must notify in a second statement. So use the cache only in a transaction, where the second
   // statement needs no new pool connection.
   const idleWorkers = isTransaction(db) ? deps.idleWorkerCacheFor(db) : undefined;
-  const executor = callExecutor(db, preparedExecutor(db, deps.prepareMode));
+  const executor = enqueueExecutor(deps, db, 1);
   const insert = () => insertOrFind(executor, deps.tables, job, idleWorkers);
   const inserted = await (deps.backlogs?.insertOne(db, job, insert) ?? insert());
   if (!inserted.conflict) return reportEnqueued(deps, job, inserted, inserted.created);

@@ -57,6 +57,28 @@ const markScans = async (tx: Tx) => void (await tx.execute("select mark_scans()"
 
 type Call = "enqueue" | "commit" | "step.commit";
 
+const newKey = (): string => crypto.randomUUID();
+const empty = z.object({});
+const batchQueue = createQueue({
+  messages: { changed: empty },
+  jobs: {
+    debounced: defineJob({
+      payload: empty,
+      debounce: { key: () => "same", delay: { hours: 1 }, maxDelay: { hours: 1 } },
+    }),
+    open: defineJob({ payload: empty, idempotencyKey: newKey, keepKey: "while open" }),
+    keyed: defineJob({ payload: empty, idempotencyKey: newKey, on: "changed" }),
+  },
+});
+
+/** The enqueues that use the batch insert. */
+const BATCH_CALLS: Readonly<Record<string, (tx: Tx) => Promise<unknown>>> = {
+  "a debounced enqueue": (tx) => batchQueue.enqueue(tx, "debounced", {}),
+  'a "while open" enqueue': (tx) => batchQueue.enqueue(tx, "open", {}),
+  enqueueMany: (tx) => batchQueue.enqueueMany(tx, [{ name: "keyed", payload: {} }]),
+  send: (tx) => batchQueue.send(tx, "changed", "key", {}),
+};
+
 /** Creates a process that makes only one kind of call, on empty tables. */
 async function createApp(
   stack: Stack,
@@ -127,13 +149,15 @@ async function createApp(
       ),
     ]);
 
+  const runCall: () => Promise<unknown> = call === "enqueue" ? enqueue : runJob;
+
   /** Returns how many rows each call has scanned. */
-  const repeat = async (times: number, pauseMs = 1_000): Promise<number[]> => {
+  const repeat = async (times: number, pauseMs = 1_000, run = runCall): Promise<number[]> => {
     const scanned: number[] = [];
     for (let n = 0; n < times; n += 1) {
       nowMs += pauseMs;
       seen.rows = 0;
-      await (call === "enqueue" ? enqueue() : runJob());
+      await run();
       scanned.push(seen.rows);
     }
     return scanned;
@@ -160,6 +184,17 @@ describe.each(stacks)("$driver", (stack) => {
       await repeat(8);
       await grow(table, BURST);
       expect((await repeat(10)).filter((rows) => rows >= BURST)).toHaveLength(scans);
+    },
+  );
+
+  test.each(Object.entries(BATCH_CALLS))(
+    "%s recovers from a burst of jobs after 4 scans",
+    async (_, call) => {
+      const { db, repeat } = await createApp(stack, "enqueue");
+      const run = () => db.transaction((tx) => markScans(tx).then(() => call(tx)));
+      await repeat(8, 1_000, run);
+      await grow("jobs", BURST);
+      expect((await repeat(10, 1_000, run)).filter((rows) => rows >= BURST)).toHaveLength(4);
     },
   );
 

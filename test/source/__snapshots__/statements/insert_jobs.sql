@@ -51,4 +51,5 @@ select (select string_agg(id::text, ',' order by id) from written) as ids,
       limit job_group.jobs + 1
     ) chosen
   ) worker
-) as woken
+) as woken,
+pg_catalog.pg_backend_pid()::text as backend

@@ -1,0 +1,3 @@
+import { describePreparedBatches } from "./prepared-batches.js";
+
+describePreparedBatches(/^pg/);
