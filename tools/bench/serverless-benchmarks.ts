@@ -158,12 +158,16 @@ export const serverlessBehindPooler: Benchmark = {
         settings: { ...POSTGRES_JS_3.settings, prepare: false },
       }),
     ];
-    return comparePairs(bench, pairs, ONE_JOB_CASES, behindPgBouncer, [
-      "PgBouncer is next to the server, in transaction mode. As by default, it reuses the backend that was released last. Server CPU does not include PgBouncer's. postgres.js has `prepare: false`.",
-      tracksStatements
-        ? "PgBouncer has `max_prepared_statements = 200`."
-        : "This PgBouncer does not support prepared statements. To measure `prepareBehindProxy`, set `TEST_PGBOUNCER` to version 1.21 or later.",
-    ]);
+    return comparePairs(bench, pairs, {
+      cases: ONE_JOB_CASES,
+      route: behindPgBouncer,
+      notes: [
+        "PgBouncer is next to the server, in transaction mode. As by default, it reuses the backend that was released last. Server CPU does not include PgBouncer's. postgres.js has `prepare: false`.",
+        tracksStatements
+          ? "PgBouncer has `max_prepared_statements = 200`."
+          : "This PgBouncer does not support prepared statements. To measure `prepareBehindProxy`, set `TEST_PGBOUNCER` to version 1.21 or later.",
+      ],
+    });
   },
 };
 
@@ -172,9 +176,13 @@ export const serverlessOverTls: Benchmark = {
   title: "A drain of one job over TLS",
   delayMs: 2,
   run: (bench) =>
-    comparePairs(bench, [againstPgBoss(bench, NODE_POSTGRES)], ONE_JOB_CASES, overTls, [
-      "Connections verify the server's certificate and log in with SCRAM, as on most hosts. The proxy cannot read them, so here every trip of a login is counted.",
-    ]),
+    comparePairs(bench, [againstPgBoss(bench, NODE_POSTGRES)], {
+      cases: ONE_JOB_CASES,
+      route: overTls,
+      notes: [
+        "Connections verify the server's certificate and log in with SCRAM, as on most hosts. The proxy cannot read them, so here every trip of a login is counted.",
+      ],
+    }),
 };
 
 const LONG_JOB: InvokeTask = { isNew: false, jobs: 1, handlerMs: 2_000 };
@@ -185,17 +193,25 @@ export const serverlessLongJob: Benchmark = {
   title: "A drain of one job that takes two seconds",
   delayMs: 2,
   run: (bench) =>
-    comparePairs(bench, directPairs(bench), [LONG_JOB], directly, [
-      "The handler waits for two seconds before it commits. pg-boss does not look for other jobs in that time.",
-    ]),
+    comparePairs(bench, directPairs(bench), {
+      cases: [LONG_JOB],
+      route: directly,
+      notes: [
+        "The handler waits for two seconds before it commits. pg-boss does not look for other jobs in that time.",
+      ],
+    }),
 };
+
+interface Comparison {
+  readonly cases: readonly InvokeTask[];
+  readonly route: Route;
+  readonly notes: readonly string[];
+}
 
 async function comparePairs(
   bench: BenchContext,
   pairs: readonly Pair[],
-  cases: readonly InvokeTask[],
-  route: Route,
-  notes: readonly string[],
+  { cases, route, notes }: Comparison,
 ): Promise<ResultTable> {
   const table = await measureCases(bench, entriesOf(bench, pairs), cases, route);
   return withCpuRatios({ ...table, notes: [...table.notes, ...notes] }, pairs, cases);
