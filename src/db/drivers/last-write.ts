@@ -16,6 +16,8 @@ type ResultReader = new (
   handleReadyForQuery(): void;
 };
 
+const WRITE_KIND = /^Pg(?:Async)?(Insert|Update|Delete)$/;
+
 /**
  * Returns the command of a write after which Drizzle runs nothing that could fail, since it maps no
  * rows and clears no cache. Returns undefined for anything else.
@@ -23,14 +25,20 @@ type ResultReader = new (
 export function getPlainCommand(query: unknown): string | undefined {
   // This comes first, because it reads no property of a proxy.
   if (!hasOriginalMethod(Object(query), "then")) return undefined;
-  const { config, execute } = Object(query);
-  const { cache } = Object(getSession(Object(query)));
-  const isPlain =
+  const [, command] = WRITE_KIND.exec(getEntityKind(Object(query)) ?? "") ?? [];
+  return command && isPlain(Object(query)) ? command.toUpperCase() : undefined;
+}
+
+function isPlain(write: { readonly config?: object; readonly execute?: unknown }): boolean {
+  const { config, execute } = write;
+  const session: { readonly cache?: object } = Object(getSession(write));
+  return (
     isDeclaredAs(execute, "execute") &&
-    config?.returning === undefined &&
-    (cache === undefined || getEntityKind(cache) === "NoopCache");
-  const kind = isPlain ? getEntityKind(Object(query)) : undefined;
-  return kind?.match(/^Pg(?:Async)?(Insert|Update|Delete)$/)?.[1]?.toUpperCase();
+    !(Symbol.toStringTag in execute) &&
+    hasOriginalMethod(session, "prepareQuery") &&
+    Object(config).returning === undefined &&
+    (session.cache === undefined || getEntityKind(session.cache) === "NoopCache")
+  );
 }
 
 /** Encoding an object can fail. Without any values, the text may hold several statements. */

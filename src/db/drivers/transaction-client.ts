@@ -16,7 +16,7 @@ import { getPlainCommand, LastWrite } from "./last-write.js";
 import { parseRollback } from "./parse-rollback.js";
 import { type Client, type PipelineResult, sendPipeline } from "./pipeline.js";
 import { StatementCache } from "./statement-cache.js";
-import { withMethods } from "./wrappers.js";
+import { hasOriginalMethod, withMethods } from "./wrappers.js";
 
 /**
  * Delays statements until Drizzle's next query, and returns the rows of each. If that query is
@@ -93,6 +93,8 @@ export class TransactionClient implements Executor {
     const { connectionParameters, constructor } = Object(this.#client);
     const command = getPlainCommand(query);
     if (!command || !constructor.Query || connectionParameters?.query_timeout) return query;
+    // A query log that patches this method would miss the write.
+    if (!hasOriginalMethod(Object.create(constructor.Query.prototype), "submit")) return query;
     return this.#hold(query as PromiseLike<unknown>, new LastWrite(constructor.Query, command));
   };
 

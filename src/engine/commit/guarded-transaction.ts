@@ -14,6 +14,7 @@ import { LastWrite } from "../../db/drivers/last-write.js";
 import type { TransactionEnd } from "../../db/drivers/transact.js";
 import type { RunBeforeCommit } from "../../db/drivers/transaction-client.js";
 import {
+  isConnectionLoss,
   isOutage,
   isQueryCanceled,
   isServerError,
@@ -327,7 +328,8 @@ function startPipelinedGuard(
   const run: RunBeforeCommit = (statements) => {
     resolve();
     return runBeforeCommit(statements).catch((error: unknown) => {
-      if (isServerError(error)) call.pendingCommit = undefined;
+      // A pooler that drops us may use any code, while its backend goes on to COMMIT.
+      if (isServerError(error) && !isConnectionLoss(error)) call.pendingCommit = undefined;
       throw error;
     });
   };

@@ -10,7 +10,7 @@ import { createQueue, defineJob, type TxOf } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
 import { createWorker } from "drizzle-queue/worker";
 import pg from "pg";
-import { afterAll, describe, expect, test } from "vitest";
+import { afterAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
 import { createEventSpy } from "../../support/events.js";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
@@ -65,7 +65,8 @@ interface Case {
   readonly whileWaiting?: (waiting: Waiting) => unknown;
   /** Whether the lock is held until the commit has ended. */
   readonly waitsForever?: boolean;
-  readonly losesAnswer?: boolean;
+  /** What the client gets in place of the answer to COMMIT, before its connection closes. */
+  readonly lostAnswer?: Buffer;
 }
 
 /** Leaves out the driver's private type parsers. */
@@ -79,7 +80,7 @@ function describeError(error: unknown): unknown {
 }
 
 /** Counts the round trips of the connection that began the last transaction. */
-async function watchCommit(url: string, losesAnswer: boolean) {
+async function watchCommit(url: string, lostAnswer: Buffer | undefined) {
   const proxy = await createTcpProxy(url);
   const seen = { trips: 0, connection: undefined as ProxiedConnection | undefined };
   let [isWaiting, hasSentCommit] = [false, false];
@@ -89,9 +90,9 @@ async function watchCommit(url: string, losesAnswer: boolean) {
     if (direction === "toServer" && !isWaiting) seen.trips += 1;
     isWaiting = direction === "toServer";
     if (isWaiting) hasSentCommit = chunk.includes("\0commit\0");
-    if (isWaiting || !hasSentCommit || !losesAnswer) return "pass";
-    connection.cut();
-    return "drop";
+    if (isWaiting || !hasSentCommit || !lostAnswer) return "pass";
+    setImmediate(() => connection.close());
+    return lostAnswer;
   });
   return { proxy, seen };
 }
@@ -109,10 +110,10 @@ const BLOCKED =
 const isBlocked = async () => (await fixture.rows(`select from ${BLOCKED}`)).length > 0;
 
 async function run(form: "returned" | "awaited", chosen: Case, url = fixture.url) {
-  const { write = insert, losesAnswer = false } = chosen;
+  const { write = insert, lostAnswer } = chosen;
   await fixture.rows("delete from notes; insert into notes (n, note) values (1, 'taken')");
   await fixture.clear();
-  const { proxy, seen } = await watchCommit(url, losesAnswer);
+  const { proxy, seen } = await watchCommit(url, lostAnswer);
   const pool = new pg.Pool({ connectionString: proxy.url, ...chosen.pool });
   const logged: string[] = [];
   const logger = { logQuery: (query: string) => void logged.push(query) };
@@ -245,6 +246,27 @@ const WRITES: Record<string, Case> = {
     },
     status: "queued",
   },
+  "a method that checks its result": {
+    write(tx) {
+      const query = insert(tx);
+      const execute = query.execute.bind(query);
+      return Object.assign(query, {
+        async execute(values: undefined) {
+          await execute(values);
+          throw new Error("Not allowed.");
+        },
+      });
+    },
+    status: "queued",
+  },
+  "a wrapper of the transaction's session": {
+    write(tx) {
+      const { session } = Object(tx);
+      session.prepareQuery = session.prepareQuery.bind(session);
+      return insert(tx);
+    },
+    ...done(3),
+  },
   "a Proxy that checks its result": {
     write(tx) {
       const query = insert(tx);
@@ -276,6 +298,15 @@ test("a cache that fails to clear itself rolls the write back", async (context) 
   const hasCache = Object(drizzle({ client: fixture.pool, ...Object({ cache }) })).session.cache;
   context.skip(!hasCache, "This version of Drizzle has no cache in its session.");
   await expectSame({ drizzle: { cache }, status: "queued" });
+});
+
+test("a query log on the driver's prototype sees the write", async () => {
+  const submit = vi.spyOn(pg.Query.prototype, "submit");
+  onTestFinished(() => submit.mockRestore());
+  await run("returned", done(3));
+  expect(submit.mock.contexts.map((query) => Object(query).text)).toContainEqual(
+    expect.stringMatching(/^insert into "notes"/),
+  );
 });
 
 describe.skipIf(!bouncer)("behind PgBouncer", () => {
@@ -335,17 +366,23 @@ test("a write that outlasts the lease gets the advice", async () => {
   expect(visible.error).toMatch(/statement timeout.*raise lease/);
 });
 
+const POOLER_ERROR = Buffer.from("E\0\0\0\x1cSFATAL\0C58000\0Mtimeout\0\0");
+
 test.for([
-  ["INSERT", insert],
-  ["UPDATE", (tx: Tx) => tx.update(notes).set({ n: 5 })],
-] as const)("after a lost answer, an %s has no rowCount", async ([command, write]) => {
-  const chosen = { write, losesAnswer: true, status: "done" };
-  const [plain, fast] = [await run("awaited", chosen), await run("returned", chosen)];
-  const outcome = String(plain.visible.outcome).replace(/(rowCount|oid): \d/g, "$1: null");
-  expect(outcome).toContain(`command: '${command}'`);
-  expect(fast.visible).toEqual({ ...plain.visible, outcome });
-  expect(fast.visible.status).toBe("done");
-});
+  ["INSERT", insert, Buffer.of()],
+  ["INSERT", insert, POOLER_ERROR],
+  ["UPDATE", (tx: Tx) => tx.update(notes).set({ n: 5 }), Buffer.of()],
+] as const)(
+  "after a lost answer, an %s has no rowCount (%#)",
+  async ([command, write, lostAnswer]) => {
+    const chosen = { write, lostAnswer, status: "done" };
+    const [plain, fast] = [await run("awaited", chosen), await run("returned", chosen)];
+    const outcome = String(plain.visible.outcome).replace(/(rowCount|oid): \d/g, "$1: null");
+    expect(outcome).toContain(`command: '${command}'`);
+    expect(fast.visible).toEqual({ ...plain.visible, outcome });
+    expect(fast.visible.status).toBe("done");
+  },
+);
 
 // After a failed write, the server also skips the messages that would prepare the guard.
 test.for(bouncer ? [fixture.url, bouncer.url] : [fixture.url])(
