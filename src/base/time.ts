@@ -223,6 +223,8 @@ export function createServerClock() {
 export const timing = {
   /** How long a strict commit waits for the worker's connection before it does without. */
   secondConnectionMs: 200,
+  /** How long a drain waits for its kept connection to answer, or to close, before it drops it. */
+  keptConnectionMs: 350,
   /**
    * The timeout for connecting and for a statement's response. It is generous because a healthy
    * statement may wait for locks or skip many dead index entries.

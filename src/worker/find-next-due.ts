@@ -62,6 +62,8 @@ export interface NextDueOptions extends ServedJobs {
   readonly schedules?: SchedulePatterns | undefined;
   /** The job names whose user schedules a scheduler runs, as with `userSchedules: true`. */
   readonly userScheduleJobs?: readonly string[] | undefined;
+  /** What else to read in the same statement. */
+  readonly extraFragments?: readonly NextDueFragment[];
 }
 
 export const toNextDueOptions = (
@@ -117,6 +119,7 @@ export const nextDueSqlFragments = (options: NextDueOptions): readonly NextDueFr
   ...(options.namesWithDeadline ?? []).map(nextDeadlineSql),
   LEGACY_ROWS_DUE_FRAGMENT,
   nextScheduleDueSql(options.schedules ?? {}, options.userScheduleJobs),
+  ...(options.extraFragments ?? []),
 ];
 
 /**

@@ -8,6 +8,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test 
 import { countStatements } from "../support/count-statements.js";
 import { createEmptyDatabase } from "../support/database.js";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
+import { countRoundTrips } from "../support/round-trips.js";
 import { NEVER_MS, raceAgainstTimer } from "../support/timing.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createTestDrain, EMPTY_RESULT, handlerLog, handlers, queue } from "./fixture.js";
@@ -21,11 +22,6 @@ afterEach(async () => {
   await fixture.clear();
 });
 afterAll(() => fixture.close());
-
-const listWorkerSessions = () =>
-  fixture.rows(
-    "select application_name from pg_stat_activity where datname = current_database() and application_name like 'drizzle-queue%'",
-  );
 
 /** Tracks only the timers that `run` causes, since vitest and the fixture's pool have their own. */
 function trackTimers() {
@@ -48,14 +44,13 @@ function trackTimers() {
 }
 
 describe("an idle drain", () => {
-  test("sends no statements and keeps no connections or timers between calls", async () => {
+  test("sends no statements between calls, and keeps no connections or timers longer than the pool", async () => {
     const counter = await countStatements(fixture.url);
     const pool = new pg.Pool({ connectionString: counter.url, idleTimeoutMillis: 200 });
     const timers = trackTimers();
     const drain = timers.run(() => createTestDrain({ db: drizzle(pool), spy: fixture.spy }));
     await queue.enqueueNow(fixture.db, "note", {});
     expect((await timers.run(() => drain.now())).done).toBe(1);
-    expect(await listWorkerSessions()).toEqual([]);
     const before = counter.sent();
     // The pool closes its connection after `idleTimeoutMillis`.
     await waitUntil("all connections are closed", () => counter.connections() === 0);
@@ -66,16 +61,20 @@ describe("an idle drain", () => {
     await counter.close();
   });
 
-  test("sends only one SQL statement if no jobs are due", async () => {
-    const counter = await countStatements(fixture.url);
+  test("sends only its check if no jobs are due", async () => {
+    const counter = await countRoundTrips(fixture.url);
     const pool = new pg.Pool({ connectionString: counter.url });
-    const drain = createTestDrain({ db: drizzle(pool), spy: fixture.spy });
     await queue.enqueueNow(fixture.db, "note", {}, { delay: { hours: 1 } });
+    const drain = createTestDrain({ db: drizzle(pool), spy: fixture.spy });
     await drain.now();
-    const before = counter.sent();
+    counter.reset();
     const result = await drain.now();
     expect(result.nextDueAt?.getTime()).toBeGreaterThan(Date.now() + 3_500_000);
-    expect(counter.sent() - before).toBe(1);
+    // The other request is an empty one, which tests the connection that the first call has kept.
+    await waitUntil("both are answered", () => counter.trips() >= 2);
+    expect(counter.trips()).toBe(2);
+    expect(counter.sent()).toContain("find_next_due");
+    expect(counter.labels()).toContain("ping");
     expect(fixture.spy.all("worker.started")).toHaveLength(1);
     await pool.end();
     await counter.close();

@@ -2,12 +2,14 @@
  * Checks every SQL statement of the library, and snapshots the main ones, which the source builds
  * from fragments, so that they can be read whole. Update with `vitest run -u`.
  */
+
 import { readdirSync, readFileSync } from "node:fs";
 import { afterAll, expect, onTestFinished, test, vi } from "vitest";
 import { beginWithSettingsSql, sessionSetupSql } from "../../src/db/connections/session.js";
 import type * as Statements from "../../src/db/statements/statement.js";
 import { preparedName } from "../../src/db/statements/statement.js";
 import { tableNames } from "../../src/db/table-names.js";
+import { setupVersionFragment } from "../../src/drain/setup-version.js";
 import { bareSql } from "../support/bare-sql.js";
 import { createDatabase } from "../support/database.js";
 import { compactSql, formatSql } from "../support/format-sql.js";
@@ -229,6 +231,7 @@ test("the due check of an app that uses every feature matches its snapshot", asy
     cancelsRunningNames: { note: "note" },
     schedules: { nightly: { cron: "0 3 * * *" } },
     userScheduleJobs: ["note"],
+    extraFragments: [setupVersionFragment(tableNames())],
   });
   const known = texts.length;
   await expect(find({ run: () => Promise.reject(SENT_SENTINEL) }, "quick")).rejects.toBe(

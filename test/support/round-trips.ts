@@ -17,6 +17,8 @@ export async function countRoundTrips(url: string) {
     url: proxy.url,
     trips: (): number => trips,
     labels: (): string[] => sent.match(/(?<=drizzle-queue:)\w+/g) ?? [],
+    /** A statement that is already prepared has no label, but its name is in here. */
+    sent: (): string => sent,
     reset(): void {
       trips = 0;
       sent = "";

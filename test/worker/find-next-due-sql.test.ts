@@ -51,6 +51,7 @@ test("reports no due work for an empty table", async () => {
     laterMs: null,
     tasks: [],
     dueQueues: [],
+    dueIds: [],
     idleTasks: ["unblock", "wake waiting jobs", "convert old rows"],
     isPartial: false,
     schedules: 0,
@@ -79,7 +80,9 @@ test("rounding a due time to milliseconds does not change whether it is due", ()
     later: 1.000502,
     schedules: [0, null, null],
   } as const;
-  expect(toNextDue({ ...found, needs: [], due: null, work: null }, [], () => false)).toMatchObject({
+  expect(
+    toNextDue({ ...found, needs: [], due: null, ids: null, work: null }, [], () => false),
+  ).toMatchObject({
     nowMs: 1_000,
     jobsMs: 1_000,
     laterMs: 1_001,

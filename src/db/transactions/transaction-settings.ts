@@ -122,10 +122,10 @@ export interface TransactionInfo {
  *
  * @param limit A statement parameter with the timeout in milliseconds.
  */
-export const capTimeoutSql = (setting: string, limit: string): string => `
+export const capTimeoutSql = (setting: string, limit: string, isLocal = true): string => `
   set_config('${setting}', least(
     date_part('epoch', nullif(current_setting('${setting}'), '0')::interval) * '1000', ceil(${limit}::float8)
-  )::bigint::text, true)`;
+  )::bigint::text, ${isLocal})`;
 
 /** The first key of the marker lock: "drzq" in ASCII. */
 export const MARKER_LOCK_CLASS = 0x64727a71;

@@ -19,6 +19,7 @@ union all (
       max(due_at) as last_due_at,
       min(at) filter (where has_handler) as at,
       min(at) filter (where has_handler and at > statement_timestamp()) as later_at,
+      array_agg(unleased_id) filter (where has_handler and at <= statement_timestamp()) as ids,
       count(*) filter (where has_handler and at <= statement_timestamp()) as startable,
       bool_or(needs_queue_limits) as needs_queue_limits,
       bool_or(needs_key_limits) as needs_key_limits,
@@ -27,6 +28,8 @@ union all (
         select available_at as due_at,
         name in (table unpaused_names) as has_handler,
         greatest(greatest(available_at, lease_until)) as at,
+        case
+        when lease_until is null then id end as unleased_id,
         fair_key is not null as needs_queue_limits,
         fair_key is not null as needs_key_limits,
         last_error like 'STORED_PAYLOAD_INVALID%' as needs_bad_payloads
@@ -109,6 +112,9 @@ union all (
       )
       order by priority
     ) filter (where first_at is not null and greatest(first_at, opens_at) <= statement_timestamp()),
+    'ids',
+    case
+    when not bool_or(number = 100 and last_due_at <= statement_timestamp()) then json_agg(ids) filter (where first_at is not null and greatest(first_at, opens_at) <= statement_timestamp()) end,
     'later',
     extract(
       epoch

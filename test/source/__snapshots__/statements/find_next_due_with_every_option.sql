@@ -217,6 +217,7 @@ union all (
       max(due_at) as last_due_at,
       min(at) filter (where has_handler) as at,
       min(at) filter (where has_handler and at > statement_timestamp()) as later_at,
+      array_agg(unleased_id) filter (where has_handler and at <= statement_timestamp()) as ids,
       count(*) filter (where has_handler and at <= statement_timestamp()) as startable,
       bool_or(needs_queue_limits) as needs_queue_limits,
       bool_or(needs_key_limits) as needs_key_limits,
@@ -237,6 +238,8 @@ union all (
           )
           and (error_history -> -1) -> 'triedBy' @> to_jsonb($tried_by::text::text[]) then available_at + interval '300000 milliseconds' end
         ) as at,
+        case
+        when lease_until is null then id end as unleased_id,
         fair_key is not null
         or queue in (select unnest($limited::text::text[])) as needs_queue_limits,
         fair_key is not null as needs_key_limits,
@@ -387,6 +390,25 @@ union all (
         ) as code_schedule
       ) as schedule
     ),
+    'setupVersion',
+    concat_ws(
+      ' ',
+      (
+        select sum(
+          xmin::text::bigint + ( select sum(xmin::text::bigint) from pg_attribute where attrelid = class.oid and attnum > 0 )::bigint
+        )
+        from pg_class as class
+        where relname = any($relations::text::name[])
+        and relnamespace = (select oid from pg_namespace where nspname = $schema::text::name)
+      ),
+      (
+        select sum(
+          hashtext(concat_ws(' ', case when queue = '' then xmin::text else queue end, max_per_key, max_key_starts, key_per_ms))
+        )
+        from {limits}
+        where queue = any(array_append($queues::text::text[], ''))
+      )
+    ),
     'needs',
     array_remove(
       array[case
@@ -447,6 +469,9 @@ union all (
       )
       order by priority
     ) filter (where first_at is not null and greatest(first_at, opens_at) <= statement_timestamp()),
+    'ids',
+    case
+    when not bool_or(number = 100 and last_due_at <= statement_timestamp()) then json_agg(ids) filter (where first_at is not null and greatest(first_at, opens_at) <= statement_timestamp()) end,
     'later',
     extract(
       epoch
