@@ -223,6 +223,8 @@ export function createServerClock() {
 export const timing = {
   /** How long a strict commit waits for the worker's connection before it does without. */
   secondConnectionMs: 200,
+  /** How often a drain's worker polls. Each poll is usually planned anew, so it is costly. */
+  drainPollMs: 1_000,
   /** How long a drain waits for its kept connection to answer, or to close, before it drops it. */
   keptConnectionMs: 350,
   /**

@@ -1,5 +1,4 @@
 import { AsyncLocalStorage } from "node:async_hooks";
-import { once } from "node:events";
 import { sql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
@@ -67,11 +66,10 @@ test("calls share one connection, which closes with the pool", async () => {
   expect(first).toHaveLength(1);
   await runJob();
   expect(ids()).toEqual(first);
-  const removed = once(pool, "remove");
-  await pool.end();
-  await removed;
-  // Its timer would close it too, but only later.
-  expect(pool.listenerCount("remove")).toBe(0);
+  const ending = pool.end();
+  // Its timer and the pool's events would close it too, but only after a platform has frozen us.
+  expect([pool.listenerCount("remove"), Object.hasOwn(pool, "end")]).toEqual([0, false]);
+  await ending;
   await waitUntil("it is closed", () => ids().length === 0);
 });
 

@@ -3,6 +3,7 @@ import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from "vitest";
 import { createGate, type Fixture, openFixture } from "../support/fixture.js";
+import { NEVER_MS, setTiming } from "../support/timing.js";
 import { createTestDrain, handlers, queue } from "./fixture.js";
 
 let fixture: Fixture;
@@ -24,7 +25,7 @@ async function startLongJob() {
   const drain = createTestDrain(
     { db: drizzle(pool), spy: fixture.spy },
     {
-      only: ["note", "endless"],
+      only: ["note", "chain", "ordered", "endless"],
       maxDuration: { minutes: 1 },
       handlers: { ...handlers, endless: () => gate.opened },
       addInstrumentation: {
@@ -63,6 +64,27 @@ test("a call that joins claims its job without waiting for a poll", async () => 
   expect(statements[0]).not.toBe("poll");
   expect(await fixture.job(id)).toMatchObject({ status: "done" });
   await Promise.all([finish(), joined]);
+});
+
+test("a job that another has enqueued does not wait for a poll", async () => {
+  setTiming({ drainPollMs: NEVER_MS });
+  const { drain, finish } = await startLongJob();
+  await queue.enqueueNow(fixture.db, "chain", { n: 3 });
+  const joined = drain.now();
+  await expect.poll(() => fixture.spy.all("job.done")).toHaveLength(4);
+  await Promise.all([finish(), joined]);
+});
+
+test("a job whose predecessor has ended during its enqueue does not wait for a poll", async () => {
+  setTiming({ drainPollMs: NEVER_MS });
+  const { finish } = await startLongJob();
+  await fixture.db.transaction(async (tx) => {
+    const first = await queue.enqueue(tx, "ordered", { n: 1 });
+    await queue.enqueue(tx, "ordered", { n: 2 });
+    await tx.execute(`delete from queue_jobs where id = ${first.id}`);
+  });
+  await expect.poll(() => fixture.spy.all("job.done")).toHaveLength(1);
+  await finish();
 });
 
 test("the first claim is not by id if a delayed job is due before the first poll", async () => {

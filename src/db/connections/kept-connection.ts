@@ -15,6 +15,7 @@ import {
 } from "../drivers/driver.js";
 import { isPgPool } from "../drivers/node-postgres.js";
 import { labelSql } from "../statements/statement.js";
+import { watchPoolEnd } from "./pool-end.js";
 import { applicationNameOf, configureIfDirect } from "./session.js";
 
 const MAIN = applicationNameOf("main");
@@ -97,8 +98,11 @@ export function createConnectionKeeper(
     );
     if (reusable.isDirect === undefined || !mayKeep()) return false;
     const timer = unrefTimer(setTimeout(close, expiresAtMs - Date.now()));
+    // The pool emits "remove" only after `end` has resolved, when the process may be frozen.
+    const unwatchEnd = watchPoolEnd(pool, driver, close);
     const release = (): void => {
       kept = undefined;
+      unwatchEnd();
       reusable.onLost = () => {};
       poolsWithKeptConnection.delete(pool);
       pool.off("remove", closeWithPool);

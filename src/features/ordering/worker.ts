@@ -41,6 +41,8 @@ type CancelSuperseded = (
  * intervals. With `cancelsRunning`, it searches every poll interval.
  */
 const POLLS_BETWEEN_SEARCHES = 10;
+/** Stands in for a drain's poll interval, since ten of its polls may outlast a call. */
+const DRAIN_POLL_MS = 200;
 /**
  * How often a worker whose jobs have no `orderingKey` searches for jobs to unblock. A deploy may
  * have removed that option while jobs were still blocked.
@@ -85,8 +87,9 @@ export function orderingWorker(
   const usesOrderingKeys = served.some(
     (job) => (job?.orderingKey ?? job?.debounce) !== undefined || job?.keepKeyMs === 0,
   );
+  const pollMs = context.drain ? DRAIN_POLL_MS : context.settings.pollIntervalMs;
   const intervalMs = usesOrderingKeys
-    ? context.settings.pollIntervalMs * (cancelSuperseded ? 1 : POLLS_BETWEEN_SEARCHES)
+    ? pollMs * (cancelSuperseded ? 1 : POLLS_BETWEEN_SEARCHES)
     : FALLBACK_SEARCH_INTERVAL_MS;
   /**
    * The ordering keys to unblock now. The map's key is the id of the job that finished, if known.

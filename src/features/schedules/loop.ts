@@ -15,6 +15,7 @@ import {
   withDeadline,
 } from "../../base/time.js";
 import { isFatal } from "../../db/connections/dedicated-connections.js";
+import { isPoolEndedError } from "../../db/connections/pool-end.js";
 import {
   createReadOnlyMonitor,
   probeReadOnlyReason,
@@ -26,7 +27,6 @@ import { WriteTransactionRunner } from "../../db/transactions/write-transaction.
 import { requireInstalled } from "../../row/installed.js";
 import type { ValidSchedule } from "./define.js";
 import { type SchedulerContext, transactWithTimeout } from "./due.js";
-import { isPoolEndedError } from "./pool-end.js";
 import {
   createScheduleRows,
   createScheduleRunner,
