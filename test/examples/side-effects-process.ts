@@ -195,8 +195,9 @@ const scheduler = createScheduler({
   instrumentation: [],
 });
 await scheduler.start();
-await scheduler.stop();
 const byScheduler = listChanges(stopped, snapshotProcess());
+await scheduler.stop();
+after.push(...listChanges(stopped, snapshotProcess()));
 
 report({ type: "changes", ends, byImport, during: [...during], after, byScheduler });
 await pool.end();
