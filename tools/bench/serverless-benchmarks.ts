@@ -254,7 +254,7 @@ async function measureCases(
     }),
   );
   const table = samples.result([
-    '"Warm" reuses the drain and its pool straight after another call. "New" creates both, in a process that has already loaded the code and defined its jobs, as on Cloudflare Workers.',
+    '"Warm" reuses the drain and its pool straight after another call. "New" creates both, in a process that has already loaded the code and defined its jobs. Each new drain does a full start, which it usually skips on Cloudflare Workers.',
     ...CALL_NOTES,
     `A warm round with at most one instant job is the median of ${REPEATS} calls.`,
   ]);
