@@ -7,9 +7,10 @@ const LAYERS = [
   ["row", "schema", "define"],
   ["enqueue"],
   ["engine"],
-  ["admin-shared"],
+  ["feature-admin"],
   ["features"],
   ["worker", "scheduler", "admin"],
+  ["operator"],
   ["drain", "cli", "dashboard", "otel"],
   ["testing"],
 ];
@@ -56,8 +57,8 @@ const STATEMENTS = [
   "db/(?!errors/|destination|table-names|drivers/max-pipeline)",
   "row/(?!types)",
   "engine/",
-  "admin-shared/arguments",
-  "(admin|features)/.*sql",
+  "feature-admin/arguments",
+  "(admin|operator|features)/.*sql",
 ];
 
 const NPM = ["npm", "npm-dev", "npm-peer", "npm-optional", "npm-no-pkg", "npm-unknown"];
@@ -95,12 +96,27 @@ module.exports = {
     ...layerRules,
     ...packageRules,
     forbid(
-      "of a feature, only admin.ts imports admin-shared",
+      "of a feature, only admin.ts imports feature-admin",
       { path: inSource("features/"), pathNot: "/admin\\.ts$" },
-      { path: inSource("admin-shared/") },
+      { path: inSource("feature-admin/") },
     ),
     forbid(
-      "the dashboard and the command line leave statements to the admin layer",
+      "feature-admin has only what the features use",
+      { path: inSource("admin/features") },
+      { path: inSource("feature-admin/"), reachable: false },
+    ),
+    forbid(
+      "admin has only what its entry point uses",
+      { path: inSource("admin/index") },
+      { path: inSource("admin/"), reachable: false },
+    ),
+    forbid(
+      "only the dashboard and the command line import operator",
+      { path: "^src/", pathNot: inSource("(operator|cli|dashboard)/") },
+      { path: inSource("operator/") },
+    ),
+    forbid(
+      "the dashboard and the command line leave statements to admin and operator",
       // `sql` prints statements for a migration, and has no database.
       { path: inSource("(cli|dashboard)/"), pathNot: inSource("cli/commands/sql") },
       { path: inSource(...STATEMENTS), ...AT_RUN_TIME },
@@ -131,7 +147,7 @@ module.exports = {
       },
       {
         path: inSource(
-          "(engine|worker|schema|admin|admin-shared)/",
+          "(engine|worker|schema|admin|feature-admin|operator)/",
           "features/[^/]+/(worker|admin)",
         ),
         ...AT_RUN_TIME,

@@ -1,11 +1,12 @@
 /** Keeps an admin call in a tenant's request from returning other tenants' jobs (ADR 0051). */
-import { type AdminQueueConfig, toExecutor } from "../admin-shared/arguments.js";
-import { assertCallerOwnsJobs } from "../admin-shared/job-tenants.js";
-import { runningJobIds } from "../admin-shared/running-jobs.js";
+
 import { isObject } from "../base/options.js";
 import type { PgExecutor } from "../db/executor.js";
 import { requestTenant } from "../define/calling-job.js";
 import type { OwnerEvidence } from "../define/job-owner.js";
+import { runningJobIds } from "../engine/attempt/running-jobs.js";
+import { type AdminQueueConfig, toExecutor } from "../feature-admin/arguments.js";
+import { assertCallerOwnsJobs } from "../feature-admin/job-tenants.js";
 import type { JournalEntry } from "../features/journal/admin.js";
 import type { QueueAdmin } from "./admin.js";
 

@@ -2,14 +2,14 @@
 import { appendFileSync } from "node:fs";
 import { userInfo } from "node:os";
 import process from "node:process";
-import { formatList } from "../admin-shared/finding.js";
-import type { ActionReporter } from "../admin-shared/report-action.js";
 import type { AdminActionEvent } from "../base/action-event.js";
 import { eventError } from "../base/event-error.js";
 import { createEmitter, type Instrumentation } from "../base/instrumentation.js";
 import { formatEvent } from "../base/log-format.js";
 import { tryOrUndefined } from "../base/safe-read.js";
 import type { TableNames } from "../db/table-names.js";
+import { formatList } from "../feature-admin/format.js";
+import type { ActionReporter } from "../feature-admin/report-action.js";
 import { UsageError } from "./command.js";
 import { describeDatabase } from "./database/database-url.js";
 import type { Variable } from "./project/environment.js";

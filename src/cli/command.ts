@@ -1,8 +1,8 @@
 /** Types for defining CLI commands, and parsers for numeric and time arguments. */
 
-import type { Connection, Session } from "../admin/session.js";
-import { parseTypedDuration } from "../admin-shared/typed-numbers.js";
 import type { Duration } from "../base/duration.js";
+import { parseTypedDuration } from "../operator/input/typed-numbers.js";
+import type { Connection, Session } from "../operator/session.js";
 import type { Target } from "./database/target.js";
 import type { Terminal } from "./terminal/output.js";
 import { UsageError } from "./usage-error.js";

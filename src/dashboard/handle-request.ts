@@ -1,10 +1,11 @@
 /** Routes a request to a page or an action, with CSRF checks and security headers. */
-import { InterruptedChange } from "../admin/bulk/carry-out.js";
-import { userFacingMessage } from "../admin-shared/format.js";
-import { explainJobAsQueue } from "../admin-shared/job-as-queue.js";
+
+import { explainJobAsQueue } from "../admin/job-as-queue.js";
 import { eventError } from "../base/event-error.js";
 import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
 import { isQueueError, type QueueError, usageError } from "../errors.js";
+import { InterruptedChange } from "../operator/bulk/carry-out.js";
+import { userFacingMessage } from "../operator/text/format.js";
 import { notEnabledPage, performAction } from "./actions/actions.js";
 import { withRescheduleForm } from "./actions/reschedule-form.js";
 import { assertNoBlankFilter, previewBulkAction } from "./actions/select-jobs.js";

@@ -1,6 +1,6 @@
 /** The types of requests, pages and links, and the parsing of query parameters. */
 
-import type { ProblemRules } from "../admin/diagnosis/incident.js";
+import type { ProblemRules } from "../admin/alarms/incident.js";
 import type {
   ActivityPeriod,
   ByTags,
@@ -8,11 +8,7 @@ import type {
   JobSelection,
   StateFilters,
 } from "../admin/index.js";
-import type { AdminScope } from "../admin/scope.js";
-import { findStatus, getImpliedStatus } from "../admin/state-filters.js";
-import { formatUtc, parseTagPairs } from "../admin-shared/format.js";
-import type { ActionReporter } from "../admin-shared/report-action.js";
-import { parseTimeFilters, TIME_FILTER_KEYS } from "../admin-shared/time-filters.js";
+import { findStatus, getImpliedStatus } from "../admin/jobs/state-filters.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
 import type { JobContext } from "../define/job-context.js";
@@ -21,7 +17,12 @@ import type { Schemas } from "../define/messages.js";
 import type { CheckedLimits } from "../define/queue-limits.js";
 import type { Enqueued } from "../enqueue/types.js";
 import { type QueueError, usageError } from "../errors.js";
+import { formatUtc } from "../feature-admin/format.js";
+import type { ActionReporter } from "../feature-admin/report-action.js";
 import type { ValidSchedule } from "../features/schedules/define.js";
+import { parseTagPairs } from "../operator/input/tag-pairs.js";
+import { parseTimeFilters, TIME_FILTER_KEYS } from "../operator/input/time-filters.js";
+import type { AdminScope } from "../operator/scope.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import type { Markup } from "./ui/html.js";
 

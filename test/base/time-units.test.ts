@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
-import { parseRelativeTime } from "../../src/admin-shared/time-filters.js";
 import { readDuration } from "../../src/base/duration.js";
 import { parseDuration } from "../../src/cli/command.js";
+import { parseRelativeTime } from "../../src/operator/input/time-filters.js";
 
 const toMs = (duration: object): number => readDuration("time", duration, 0, Infinity);
 const NOW = new Date("2026-01-02T00:00:00Z");

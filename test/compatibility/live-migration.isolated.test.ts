@@ -2,7 +2,7 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, expect, test } from "vitest";
-import { createWaitingApp, passMinutes, WITHIN_AN_HOUR } from "../alerts/waiting-app.js";
+import { createWaitingApp, passMinutes, WITHIN_AN_HOUR } from "../admin/alarms/waiting-app.js";
 import { dropRoles, uniqueRole } from "../support/roles.js";
 import { waitUntil } from "../support/wait-until.js";
 import { createReleasedTables, upgradeTables } from "./released-tables.js";

@@ -5,7 +5,7 @@ import { createScheduler } from "drizzle-queue/scheduler";
 import { drainJobs } from "drizzle-queue/testing";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, describe, expect, test, vi } from "vitest";
-import { runDoctorChecks } from "../../src/admin/doctor/run-checks.js";
+import { runDoctorChecks } from "../../src/operator/doctor/run-checks.js";
 import { createReleasedTables, type ReleasedTables, upgradeTables } from "./released-tables.js";
 import { currentRelease } from "./releases.js";
 import { createShop } from "./shop.js";

@@ -5,7 +5,7 @@ import {
   lengthenRun,
   passMinutes,
   WITHIN_AN_HOUR,
-} from "../alerts/waiting-app.js";
+} from "../admin/alarms/waiting-app.js";
 import { openFixture } from "../support/fixture.js";
 import { currentRelease, importRelease, PREVIOUS_VERSION } from "./releases.js";
 

@@ -1,9 +1,9 @@
 /** The counts of backlogs that are larger than the overview may read. */
 import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
-import { readQueueCounts } from "../../src/admin/report/queue-counts.js";
 import { drizzleExecutor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
+import { readQueueCounts } from "../../src/operator/diagnosis/queue-counts.js";
 import { runInProcess } from "../cli/in-process.js";
 import { DRIVERS } from "../support/drivers.js";
 import { type Fixture, openFixture } from "../support/fixture.js";

@@ -1,6 +1,6 @@
 /** Many other jobs hide neither a match nor a count. */
 import { afterAll, afterEach, expect, onTestFinished, test, vi } from "vitest";
-import { MAX_SCANNED_ROWS } from "../../src/admin/sql/list-jobs.js";
+import { MAX_SCANNED_ROWS } from "../../src/admin/jobs/list-jobs-sql.js";
 import { tagColumns } from "../../src/row/insert.js";
 import { openFixture } from "../support/fixture.js";
 import { browse, type PageResponse, REFRESH_HEADERS, resolveLink } from "./fixture.js";

@@ -3,9 +3,9 @@ import { createAdmin } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
-import { createOneAndManyMethods } from "../../src/admin/change-jobs.js";
+import { createOneAndManyMethods } from "../../src/admin/change/change-jobs.js";
+import { updateJobs } from "../../src/admin/change/update-job.js";
 import { requeueCorrected } from "../../src/admin/requeue/requeue.js";
-import { updateJobs } from "../../src/admin/update-job.js";
 import { openFixture } from "../support/fixture.js";
 import { browse, hiddenFields } from "./fixture.js";
 

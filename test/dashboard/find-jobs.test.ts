@@ -2,8 +2,8 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, afterEach, beforeEach, expect, onTestFinished, test, vi } from "vitest";
-import { suggestPayloadConditions } from "../../src/admin/payload-filters.js";
-import { MAX_SCANNED_ROWS } from "../../src/admin/sql/list-jobs.js";
+import { MAX_SCANNED_ROWS } from "../../src/admin/jobs/list-jobs-sql.js";
+import { suggestPayloadConditions } from "../../src/admin/jobs/payload-filters.js";
 import { runInProcess } from "../cli/in-process.js";
 import { openFixture } from "../support/fixture.js";
 import { browse, hiddenFields, insertFinished, resolveLink } from "./fixture.js";

@@ -1,7 +1,7 @@
 import fc from "fast-check";
 import { expect, onTestFinished, test, vi } from "vitest";
-import { parseTimeFilter } from "../../src/admin-shared/time-filters.js";
 import { clockOf } from "../../src/dashboard/ui/typed-time.js";
+import { parseTimeFilter } from "../../src/operator/input/time-filters.js";
 import { openFixture } from "../support/fixture.js";
 import { browse, resolveLink } from "./fixture.js";
 

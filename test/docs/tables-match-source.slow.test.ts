@@ -54,7 +54,7 @@ test("docs/reference/cli.md lists every command", () => {
 test("docs/reference/cli.md lists every doctor check", () => {
   const checks = tableRows(readPage("docs/reference/cli.md"), ["check", "level", "finds"]);
   expect(checks.flatMap((row) => extractInlineCode(row["check"] ?? "")).sort()).toEqual(
-    readStringLiterals("src/admin-shared/finding.ts", "DoctorCheckName"),
+    readStringLiterals("src/operator/doctor/finding.ts", "DoctorCheckName"),
   );
 });
 

@@ -1,12 +1,12 @@
-/** Evaluates examples/prometheus/alerts.yaml in the situations of test/alerts. */
+/** Evaluates examples/prometheus/alerts.yaml in the situations of test/admin/alarms. */
 import { createQueue, defineJob } from "drizzle-queue";
 import { createDrain } from "drizzle-queue/drain";
 import { observeBacklogs, observeSchedules, openTelemetry } from "drizzle-queue/otel";
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
-import { admin, RUNNERS } from "../alerts/scene.js";
-import { type ExpectedProblem, SITUATIONS } from "../alerts/situations.js";
+import { admin, RUNNERS } from "../admin/alarms/scene.js";
 import { readPage } from "../docs/pages.js";
+import { type ExpectedProblem, SITUATIONS } from "../operator/diagnosis/situations.js";
 import { type Fixture, openFixture } from "../support/fixture.js";
 import {
   checkAlerts,

@@ -12,7 +12,7 @@ import { MeterProvider } from "@opentelemetry/sdk-metrics";
 import { onTestFinished } from "vitest";
 import { findProgram, pathsOf, requireInCi } from "../support/programs.js";
 
-/** The example's rules, with the limited and throttled queues of test/alerts named as the guide says. */
+/** The example's rules, with the limited and throttled queues of test/admin/alarms named as the guide says. */
 export const RULES = readFileSync(
   new URL("../../examples/prometheus/alerts.yaml", import.meta.url),
   "utf8",

@@ -30,6 +30,7 @@ test("the main entry point loads no worker or admin code, even transitively", ()
   const loaded = new Set(["index.ts"]);
   for (const path of loaded) for (const next of listImports(path, RUNTIME_IMPORT)) loaded.add(next);
   expect(loaded).toContain("row/insert.ts");
-  const forbiddenPaths = /^(engine|worker|admin|admin-shared|schema)\/|\/(worker|admin)\.ts$/;
+  const forbiddenPaths =
+    /^(engine|worker|admin|feature-admin|operator|schema)\/|\/(worker|admin)\.ts$/;
   expect([...loaded].filter((path) => forbiddenPaths.test(path))).toEqual([]);
 });

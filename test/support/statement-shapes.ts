@@ -4,13 +4,12 @@
  */
 
 import { LIMIT_KEY_SCAN, TENANT_SCANS } from "../../src/admin/delete/erase-sql.js";
-import { idempotencyIndex, ORDERING_INDEXES } from "../../src/admin/search/sql.js";
 import {
   BLOCKED_JOBS_SCAN,
   listJobs,
   restrictToQueue,
   UNBLOCKED_JOBS_SCAN,
-} from "../../src/admin/sql/list-jobs.js";
+} from "../../src/admin/jobs/list-jobs-sql.js";
 import type { Executor } from "../../src/db/executor.js";
 import { tableNames } from "../../src/db/table-names.js";
 import { claimJobs } from "../../src/engine/claim/loop.js";
@@ -23,6 +22,7 @@ import { backlogInsertGuard } from "../../src/features/backlog/sql.js";
 import { PER_KEY_CLAIM } from "../../src/features/limits/per-key/claim-sql.js";
 import { messageInsertGuard } from "../../src/features/messages/sql.js";
 import { CHILDREN_TO_PRUNE } from "../../src/features/steps/sql/children.js";
+import { idempotencyIndex, ORDERING_INDEXES } from "../../src/operator/search/sql.js";
 import type { NewJob } from "../../src/row/insert.js";
 import { FEATURE_SQL } from "../../src/worker/feature-sql.js";
 import { claimRequest } from "./claims.js";

@@ -25,7 +25,7 @@ import {
   isUnfinished,
 } from "../../row/states.js";
 import { childIdsSql } from "../../row/steps.js";
-import { checkJobsSql, defineJobOperation, type JobOperation } from "../sql/change-jobs.js";
+import { checkJobsSql, defineJobOperation, type JobOperation } from "../change/sql.js";
 import {
   belongsToTargetSql,
   LOCK_UNCHANGED_JOB_SQL,

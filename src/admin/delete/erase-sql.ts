@@ -21,7 +21,7 @@ import {
   isFailedAndBlocksKey,
   isUnfinished,
 } from "../../row/states.js";
-import { notifyParentsSql } from "../sql/change-jobs.js";
+import { notifyParentsSql } from "../change/sql.js";
 import {
   belongsToTargetSql,
   LOCK_UNCHANGED_JOB_SQL,

@@ -4,11 +4,7 @@
  * Invariant: an erasure is reported as complete only after a pass over all tables has found nothing.
  * A job that finishes during a pass can write rows behind the cursor.
  */
-import { type AdminQueueConfig, toWriteExecutor } from "../../admin-shared/arguments.js";
-import { readPrunedJobEvidence, readTenants } from "../../admin-shared/job-tenants.js";
-import { type ActionChanges, reportAction } from "../../admin-shared/report-action.js";
-import { runningJobIds } from "../../admin-shared/running-jobs.js";
-import { findSharedWork } from "../../admin-shared/shared-work.js";
+
 import type { ActionDetails } from "../../base/action-event.js";
 import { assertKnownOptions, checkBoolean, invalidOption } from "../../base/options.js";
 import { tryOrUndefined } from "../../base/safe-read.js";
@@ -24,7 +20,12 @@ import {
 import type { JobOwner } from "../../define/job-definition.js";
 import { type OwnerEvidence, resolveJobOwner } from "../../define/job-owner.js";
 import { addTenantPrefix, checkTenant } from "../../define/tenant.js";
+import { runningJobIds } from "../../engine/attempt/running-jobs.js";
 import { QueueError, usageError } from "../../errors.js";
+import { type AdminQueueConfig, toWriteExecutor } from "../../feature-admin/arguments.js";
+import { readPrunedJobEvidence, readTenants } from "../../feature-admin/job-tenants.js";
+import { type ActionChanges, reportAction } from "../../feature-admin/report-action.js";
+import { findSharedWork } from "../../feature-admin/shared-work.js";
 import {
   ERASE_TENANT_JOBS,
   ERASE_TENANT_ROWS,

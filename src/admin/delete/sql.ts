@@ -5,7 +5,7 @@ import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { CALL_MARK_COLUMN } from "../../db/transactions/caller-transaction.js";
 import { DISPLAY_IDEMPOTENCY_KEY_SQL } from "../../row/states.js";
-import type { CallContext } from "../change-jobs.js";
+import type { CallContext } from "../change/change-jobs.js";
 
 export interface DeleteContext extends CallContext {
   /** Whether the optional output table exists. */

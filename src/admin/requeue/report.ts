@@ -1,6 +1,5 @@
 /** Words the decision on a requeue for the operator. */
-import { formatList } from "../../admin-shared/finding.js";
-import { pluralize } from "../../admin-shared/format.js";
+import { formatList, pluralize } from "../../feature-admin/format.js";
 import type { JobState } from "../../row/types.js";
 import type { JobForRequeue, RelatedJobs, StepForRequeue } from "./families.js";
 import { type AbandonedChild, getStepNames, type RequeueRisk } from "./rule.js";

@@ -32,7 +32,7 @@ import {
   isUnfinished,
 } from "../../row/states.js";
 import { SET_CANCELLED, setBlocked, setDueAt, setRequeued } from "../../row/transitions.js";
-import { lockRequestedJobsCte, notifyCancellationsSql } from "../sql/change-jobs.js";
+import { lockRequestedJobsCte, notifyCancellationsSql } from "../change/sql.js";
 import { type CorrectedJob, SET_CORRECTED } from "./correction.js";
 
 /**

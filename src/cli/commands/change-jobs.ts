@@ -1,8 +1,11 @@
 /** The commands that change jobs, such as `cancel` and `requeue`. */
 
-import { type ChangePlan, readScheduledJobs } from "../../admin/bulk/plan.js";
-import { countKeptKeys } from "../../admin/find-jobs.js";
 import type { RequeueOneOptions } from "../../admin/index.js";
+import { pluralize } from "../../feature-admin/format.js";
+import { type ChangePlan, readScheduledJobs } from "../../operator/bulk/plan.js";
+import { previewRequeue } from "../../operator/bulk/requeue-preview.js";
+import { parseTimestamp } from "../../operator/input/parse-timestamp.js";
+import { countKeptKeys } from "../../operator/search/find-jobs.js";
 import {
   CANCEL_MESSAGES,
   DELETE_MESSAGES,
@@ -11,10 +14,7 @@ import {
   RUN_NOW_MESSAGES,
   SKIP_MESSAGES,
   UPDATE_MESSAGES,
-} from "../../admin/report/result-messages.js";
-import { previewRequeue } from "../../admin/requeue/preview.js";
-import { pluralize } from "../../admin-shared/format.js";
-import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
+} from "../../operator/text/result-messages.js";
 import type { JobState } from "../../row/types.js";
 import { BUNDLE_OPTION, parseDuration, stringOption, UsageError } from "../command.js";
 import { defineJobChangeCommand } from "../job-change/define.js";

@@ -1,5 +1,5 @@
 /** The `check` command, which imports the app's modules and runs `checkJobs` on them. */
-import { findUnservedQueues } from "../../admin/check-jobs.js";
+import { findUnservedQueues } from "../../admin/check/check-jobs.js";
 import {
   type CheckedName,
   type CheckedWaits,

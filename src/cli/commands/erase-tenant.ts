@@ -5,7 +5,7 @@ import {
   type EraseReport,
   eraseTenant as erase,
 } from "../../admin/delete/erase-tenant.js";
-import { formatList } from "../../admin-shared/finding.js";
+import { formatList } from "../../feature-admin/format.js";
 import { withAuditLog } from "../audit-log.js";
 import { defineCommand, UsageError } from "../command.js";
 import { confirmDeletion } from "../terminal/confirm.js";

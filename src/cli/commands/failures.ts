@@ -1,9 +1,10 @@
 /** The `failures` command, which groups failed or retrying jobs by error. */
-import { type GroupRequest, readErrorGroups } from "../../admin/lists/error-groups.js";
-import type { FailureGroup } from "../../admin/sql/list-failures.js";
-import type { RetryGroup } from "../../admin/sql/survey-waiting.js";
-import { formatRelativeTime } from "../../admin-shared/format.js";
-import { parseTimeFilters } from "../../admin-shared/time-filters.js";
+
+import type { FailureGroup } from "../../admin/counts/failures-sql.js";
+import { formatRelativeTime } from "../../feature-admin/format.js";
+import type { RetryGroup } from "../../operator/diagnosis/survey-waiting-sql.js";
+import { parseTimeFilters } from "../../operator/input/time-filters.js";
+import { type GroupRequest, readErrorGroups } from "../../operator/lists/error-groups.js";
 import { parseIntegerOption, stringOption } from "../command.js";
 import { timeRangeOptions } from "../options/job-options.js";
 import { defineFilterCommand, formatTimeOptions } from "../options/time-options.js";

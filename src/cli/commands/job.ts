@@ -1,17 +1,18 @@
 /** The `job` command, which shows one job's details, steps, errors and logs. */
 
-import { describeRemovedId, describeRemovedJob } from "../../admin/find-jobs.js";
+import { toJobReason } from "../../admin/explain/explain-job.js";
 import type { StoredChildren, StoredLogLine, StoredOutput, StoredStep } from "../../admin/index.js";
-import { toJobReason } from "../../admin/report/explain-job.js";
-import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
-import { formatJobOutput } from "../../admin/report/job-output.js";
-import { type JobReport, readJobReport } from "../../admin/report/job-report.js";
-import { formatPreciseDuration, formatTime, pluralize } from "../../admin-shared/format.js";
-import { hidePayloads, type Shown } from "../../admin-shared/hidden-data.js";
-import { escapeJsonLine, toSanitizedJson } from "../../admin-shared/json-text.js";
+import { escapeJsonLine, toSanitizedJson } from "../../admin/json-text.js";
 import { flattenCauses } from "../../errors.js";
+import { formatTime, pluralize } from "../../feature-admin/format.js";
 import { describeJournalEntry } from "../../features/journal/admin.js";
 import { formatStepError, formatStepState } from "../../features/steps/admin.js";
+import { getJobFields, type JobField } from "../../operator/job/job-fields.js";
+import { formatJobOutput } from "../../operator/job/job-output.js";
+import { type JobReport, readJobReport } from "../../operator/job/job-report.js";
+import { describeRemovedId, describeRemovedJob } from "../../operator/search/find-jobs.js";
+import { formatPreciseDuration } from "../../operator/text/format.js";
+import { hidePayloads, type Shown } from "../../operator/text/hidden-data.js";
 import type { StoredCause, StoredError } from "../../row/types.js";
 import { type CommandResult, defineCommand, stringOption, UsageError } from "../command.js";
 import {

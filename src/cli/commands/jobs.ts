@@ -1,6 +1,5 @@
 /** The commands that list jobs: `jobs` and `journal`. */
 
-import { describeRemovedJob } from "../../admin/find-jobs.js";
 import type {
   ByIdempotencyKey,
   ByOrderingKey,
@@ -10,22 +9,18 @@ import type {
   StoredJobDetails,
   TaggedJob,
 } from "../../admin/index.js";
-import { addPreviews, readJobList } from "../../admin/lists/job-list.js";
-import type { ListFilter } from "../../admin/lists/list-counts.js";
-import type { ScannedJobPage } from "../../admin/report/fill-page.js";
-import type { Mention } from "../../admin/search/mention-matcher.js";
-import { findMentions, parseMentionQuery } from "../../admin/search/mentions.js";
-import {
-  formatDuration,
-  formatPreciseDuration,
-  formatTags,
-  formatUtc,
-  isNeverDue,
-} from "../../admin-shared/format.js";
-import { hidePayloads } from "../../admin-shared/hidden-data.js";
-import { parseTimestamp } from "../../admin-shared/parse-timestamp.js";
 import { checkInteger } from "../../base/options.js";
 import type { TableNames } from "../../db/table-names.js";
+import { formatDuration, formatUtc, isNeverDue } from "../../feature-admin/format.js";
+import { parseTimestamp } from "../../operator/input/parse-timestamp.js";
+import type { ScannedJobPage } from "../../operator/lists/fill-page.js";
+import { addPreviews, readJobList } from "../../operator/lists/job-list.js";
+import type { ListFilter } from "../../operator/lists/list-counts.js";
+import { describeRemovedJob } from "../../operator/search/find-jobs.js";
+import type { Mention } from "../../operator/search/mention-matcher.js";
+import { findMentions, parseMentionQuery } from "../../operator/search/mentions.js";
+import { formatPreciseDuration, formatTags } from "../../operator/text/format.js";
+import { hidePayloads } from "../../operator/text/hidden-data.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
 import {
   type CommandResult,

@@ -1,8 +1,8 @@
 /** The commands that pause and resume queues, job names and schedules, and remove schedules. */
 
 import type { QueueAdmin } from "../../admin/index.js";
-import { formatUtc, shellQuote } from "../../admin-shared/format.js";
 import type { PgExecutor } from "../../db/executor.js";
+import { formatUtc, shellQuote } from "../../feature-admin/format.js";
 import { type Command, defineCommand, UsageError } from "../command.js";
 import {
   describeMissingSchedule,

@@ -1,6 +1,6 @@
 /** The `run-schedule` command. */
 import { assembleAdmin } from "../../admin/create-admin.js";
-import { SCHEDULE_RUN_MESSAGES } from "../../admin/report/schedule-run.js";
+import { SCHEDULE_RUN_MESSAGES } from "../../operator/text/schedule-run.js";
 import { withAuditLog } from "../audit-log.js";
 import { BUNDLE_OPTION, type Command, defineCommand, UsageError } from "../command.js";
 import {

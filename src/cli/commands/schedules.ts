@@ -1,7 +1,7 @@
 /** The commands that list schedules and user schedules. */
 
 import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
-import { formatRelativeTime, formatTime, formatUtc } from "../../admin-shared/format.js";
+import { formatRelativeTime, formatTime, formatUtc } from "../../feature-admin/format.js";
 import { describeLastDue, isOverdue } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import { defineCommand, parseIntegerOption, stringOption } from "../command.js";

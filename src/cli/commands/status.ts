@@ -1,20 +1,20 @@
 /** The `status` command, which shows job counts, recent activity and workers. */
 
-import { readStatus, type StatusReading } from "../../admin/diagnosis/read-views.js";
-import { describeForTerminal } from "../../admin/diagnosis/terminal-text.js";
+import { describeForTerminal } from "../../admin/alarms/terminal-text.js";
+import { describeCount } from "../../admin/counts/count.js";
 import type { Backlog, JobCounts, StoredWorker } from "../../admin/index.js";
-import { describeCount } from "../../admin-shared/count.js";
+import { checkInteger } from "../../base/options.js";
 import {
   formatDuration,
-  formatPreciseDuration,
   formatRelativeTime,
   formatTime,
   formatUtc,
-} from "../../admin-shared/format.js";
-import { checkInteger } from "../../base/options.js";
+} from "../../feature-admin/format.js";
 import { parseActivityPeriod, REPORT_DELAY_NOTICE } from "../../features/activity/admin.js";
 import { formatBytes } from "../../features/backlog/admin.js";
 import { formatSaturatedKey, formatThrottle } from "../../features/limits/admin.js";
+import { readStatus, type StatusReading } from "../../operator/diagnosis/read-views.js";
+import { formatPreciseDuration } from "../../operator/text/format.js";
 import { defineCommand, parseIntegerOption, stringOption, UsageError } from "../command.js";
 import { formatOmittedGroups } from "../terminal/omitted-groups.js";
 import { joinParagraphs, type Terminal, toPrintable } from "../terminal/output.js";

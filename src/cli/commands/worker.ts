@@ -3,9 +3,9 @@ import { once } from "node:events";
 import process from "node:process";
 import { setTimeout } from "node:timers/promises";
 import { inspect } from "node:util";
-import { readDatabaseName } from "../../admin/database-info.js";
 import { awaitAtMost } from "../../base/time.js";
 import { getClient } from "../../db/destination.js";
+import { readDatabaseName } from "../../operator/database-info.js";
 import type { StopOptions, StopReport } from "../../worker/index.js";
 import {
   BUNDLE_OPTION,

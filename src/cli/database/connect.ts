@@ -1,12 +1,12 @@
 /** Connects the CLI to the database, using whichever driver the app has installed. */
 
-import { type Connection, createSession, ping } from "../../admin/session.js";
 import {
   DEFAULT_MAX_PIPELINE,
   isPostgresJs3,
   warnOfLowMaxPipeline,
 } from "../../db/drivers/max-pipeline.js";
 import type { TableNames, TableOptions } from "../../db/table-names.js";
+import { type Connection, createSession, ping } from "../../operator/session.js";
 import { setAuditTarget, withAuditLog } from "../audit-log.js";
 import { type QueueConnection, UsageError } from "../command.js";
 import { announceDatabase } from "./find-database.js";

@@ -1,6 +1,7 @@
 /** Decides once which database and tables a command acts on (ADR 0022). */
-import { shellQuote } from "../../admin-shared/format.js";
+
 import { type TableNames, type TableOptions, tableNames } from "../../db/table-names.js";
+import { shellQuote } from "../../feature-admin/format.js";
 import { isReadableFile } from "../project/env-files.js";
 import {
   applyEnvironment,

@@ -1,8 +1,8 @@
 /** The child process of `dev`, which runs one version of the app's code. */
 import process from "node:process";
 import { setTimeout } from "node:timers/promises";
-import { describeMissingTables, readDatabaseName } from "../../admin/database-info.js";
 import type { Instrumentation } from "../../base/instrumentation.js";
+import { describeMissingTables, readDatabaseName } from "../../operator/database-info.js";
 import type { CommandContext } from "../command.js";
 import { createStudio, listenLocally } from "../commands/studio-server.js";
 import { type AppWorker, loadWorker } from "../project/load-app.js";

@@ -1,9 +1,10 @@
 /** Parses the options of a command that changes jobs, and selects the jobs by id or filter. */
-import type { ChangeScope } from "../../admin/bulk/plan.js";
+
 import { assembleAdmin } from "../../admin/create-admin.js";
-import { findJobIds } from "../../admin/find-jobs.js";
 import type { ByTags, JobSelection } from "../../admin/index.js";
 import type { UnknownRecord } from "../../base/options.js";
+import type { ChangeScope } from "../../operator/bulk/plan.js";
+import { findJobIds } from "../../operator/search/find-jobs.js";
 import { withAuditLog } from "../audit-log.js";
 import {
   type Command,

@@ -1,7 +1,7 @@
-import { type ChangeOutcome, carryOut, InterruptedChange } from "../../admin/bulk/carry-out.js";
-import { type ChangePlan, getPlannedIds } from "../../admin/bulk/plan.js";
-import { describeCircumstances, previewPlan, tryPreviewPlan } from "../../admin/bulk/preview.js";
 import type { ByTags, JobSelection } from "../../admin/index.js";
+import { type ChangeOutcome, carryOut, InterruptedChange } from "../../operator/bulk/carry-out.js";
+import { type ChangePlan, getPlannedIds } from "../../operator/bulk/plan.js";
+import { describeCircumstances, previewPlan, tryPreviewPlan } from "../../operator/bulk/preview.js";
 import type { JobState } from "../../row/types.js";
 import { type CommandResult, UsageError } from "../command.js";
 import { chooseRelatives } from "../options/job-relatives.js";

@@ -1,9 +1,10 @@
 /** Formats the results and the dry run of a command that changes jobs. */
-import { formatJobs } from "../../admin/bulk/describe-plan.js";
-import { readScheduledJobs } from "../../admin/bulk/plan.js";
-import { type ActionPreview, getPreviewColumns } from "../../admin/bulk/preview.js";
+
 import type { JobResult } from "../../admin/index.js";
-import { MOVED_ON_MESSAGE, type ResultMessage } from "../../admin/report/result-messages.js";
+import { formatJobs } from "../../operator/bulk/describe-plan.js";
+import { readScheduledJobs } from "../../operator/bulk/plan.js";
+import { type ActionPreview, getPreviewColumns } from "../../operator/bulk/preview.js";
+import { MOVED_ON_MESSAGE, type ResultMessage } from "../../operator/text/result-messages.js";
 import type { CommandResult } from "../command.js";
 import { joinParagraphs, type Terminal, toPrintable, widen } from "../terminal/output.js";
 import { formatTable } from "../terminal/table.js";

@@ -1,8 +1,8 @@
-import type { ChangeOutcome } from "../../admin/bulk/carry-out.js";
-import type { ChangePlan, ChangeScope, JobChange } from "../../admin/bulk/plan.js";
 import type { ByTags } from "../../admin/index.js";
-import type { ResultMessages } from "../../admin/report/result-messages.js";
 import type { UnknownRecord } from "../../base/options.js";
+import type { ChangeOutcome } from "../../operator/bulk/carry-out.js";
+import type { ChangePlan, ChangeScope, JobChange } from "../../operator/bulk/plan.js";
+import type { ResultMessages } from "../../operator/text/result-messages.js";
 import type { JobState } from "../../row/types.js";
 import type { Command, CommandOption } from "../command.js";
 

@@ -7,12 +7,13 @@ import type {
   JobPhase,
   StateFilters,
 } from "../../admin/index.js";
-import { parsePayloadConditions } from "../../admin/payload-filters.js";
-import { findStatus, getImpliedStatus, STATUS_BY_PHASE } from "../../admin/state-filters.js";
-import { parseTagPairs, shellQuote } from "../../admin-shared/format.js";
-import { parseTimeFilters } from "../../admin-shared/time-filters.js";
+import { parsePayloadConditions } from "../../admin/jobs/payload-filters.js";
+import { findStatus, getImpliedStatus, STATUS_BY_PHASE } from "../../admin/jobs/state-filters.js";
 import type { UnknownRecord } from "../../base/options.js";
 import { addTenantPrefix, hasTenantPrefix } from "../../define/tenant.js";
+import { shellQuote } from "../../feature-admin/format.js";
+import { parseTagPairs } from "../../operator/input/tag-pairs.js";
+import { parseTimeFilters } from "../../operator/input/time-filters.js";
 import type { JobState } from "../../row/types.js";
 import {
   type CommandOptions,

@@ -1,9 +1,14 @@
 /** Decides whether `cancel` includes the parents and children of the selected jobs. */
 
-import { formatJobs } from "../../admin/bulk/describe-plan.js";
-import { type ChangePlan, findRelatives, getPlannedIds, KINSHIPS } from "../../admin/bulk/plan.js";
-import type { Kinship } from "../../admin/sql/job-relatives.js";
-import { formatList } from "../../admin-shared/finding.js";
+import { formatList } from "../../feature-admin/format.js";
+import { formatJobs } from "../../operator/bulk/describe-plan.js";
+import {
+  type ChangePlan,
+  findRelatives,
+  getPlannedIds,
+  KINSHIPS,
+} from "../../operator/bulk/plan.js";
+import type { Kinship } from "../../operator/bulk/relatives-sql.js";
 import { UsageError } from "../command.js";
 import type { JobCommandRequest } from "../job-change/types.js";
 import { confirm } from "../terminal/confirm.js";

@@ -1,9 +1,9 @@
 /** Fixes a command's time filters to instants, and tells the operator how filters were read. */
 import process from "node:process";
-import { suggestPayloadConditions } from "../../admin/payload-filters.js";
-import { formatUtc, shellQuote } from "../../admin-shared/format.js";
-import { parseRelativeTime, parseTimeFilter } from "../../admin-shared/time-filters.js";
+import { suggestPayloadConditions } from "../../admin/jobs/payload-filters.js";
 import type { UnknownRecord } from "../../base/options.js";
+import { formatUtc, shellQuote } from "../../feature-admin/format.js";
+import { parseRelativeTime, parseTimeFilter } from "../../operator/input/time-filters.js";
 import { defineCommand } from "../command.js";
 import { toPrintable } from "../terminal/output.js";
 

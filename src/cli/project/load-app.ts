@@ -44,7 +44,7 @@ export async function loadApp(
     return all;
   });
   // A worker starts sooner without the admin API.
-  const { isQueue } = await import("../../admin/check-jobs.js");
+  const { isQueue } = await import("../../admin/check/check-jobs.js");
   // A worker stands for the queue and the handlers that it was created with.
   const modules = imported.map((exports) => {
     const workers = findWorkers(exports).map(getWorkerOptions);

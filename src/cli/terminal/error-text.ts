@@ -1,5 +1,5 @@
 /** Formats errors for the terminal. */
-import { userFacingMessage } from "../../admin-shared/format.js";
+
 import { isServerError } from "../../db/errors/sql-errors.js";
 import { SET_ROLE_HINT } from "../../db/errors/statement-error.js";
 import {
@@ -8,6 +8,7 @@ import {
   isDefinitionError,
 } from "../../enqueue/definition-errors.js";
 import { isQueueError } from "../../errors.js";
+import { userFacingMessage } from "../../operator/text/format.js";
 import { UsageError } from "../command.js";
 import { toPrintable } from "./output.js";
 

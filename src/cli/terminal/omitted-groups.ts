@@ -1,5 +1,5 @@
-import type { OmittedGroups } from "../../admin/sql/group-pages.js";
-import { pluralize } from "../../admin-shared/format.js";
+import type { OmittedGroups } from "../../admin/counts/group-pages-sql.js";
+import { pluralize } from "../../feature-admin/format.js";
 import { toPrintable } from "./output.js";
 
 /** Says which job names have the error groups that a table leaves out, and how to see them. */

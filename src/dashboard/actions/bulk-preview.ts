@@ -1,5 +1,7 @@
 /** The page that confirms a bulk action. Its form names the jobs, so later matches are left out. */
-import { countOptional, describeIncluded, formatJobs } from "../../admin/bulk/describe-plan.js";
+
+import { usageError } from "../../errors.js";
+import { countOptional, describeIncluded, formatJobs } from "../../operator/bulk/describe-plan.js";
 import {
   type ChangePlan,
   findRelatives,
@@ -9,15 +11,14 @@ import {
   planChange,
   planUnseen,
   without,
-} from "../../admin/bulk/plan.js";
+} from "../../operator/bulk/plan.js";
 import {
   describeCircumstances,
   getPreviewColumns,
   type PreviewRow,
   tryPreviewPlan,
-} from "../../admin/bulk/preview.js";
-import { parseTimeFilters } from "../../admin-shared/time-filters.js";
-import { usageError } from "../../errors.js";
+} from "../../operator/bulk/preview.js";
+import { parseTimeFilters } from "../../operator/input/time-filters.js";
 import { timeHeading } from "../jobs/job-table.js";
 import { describeFilter, type JobsQuery, type Page, type PageRequest } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";

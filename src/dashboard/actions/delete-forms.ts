@@ -1,8 +1,8 @@
 /** The forms that delete a job, and that free the key of one that is gone. Both ask first. */
 
-import { readRemovedJob } from "../../admin/find-jobs.js";
-import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
-import { getJobTenants } from "../../admin-shared/job-tenants.js";
+import { getJobTenants } from "../../feature-admin/job-tenants.js";
+import { readRemovedJob } from "../../operator/search/find-jobs.js";
+import { encodeFacts, getJobFacts } from "../../operator/seen/facts.js";
 import { type Page, type PageRequest, parseJobId } from "../request.js";
 import { html } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";

@@ -1,8 +1,9 @@
 /** The confirmation of a requeue, and the "Requeue anyway" form for the jobs that it skipped. */
-import type { ChangePlan } from "../../admin/bulk/plan.js";
+
 import type { JobResult } from "../../admin/index.js";
-import { previewRequeue, type RequeuePreview } from "../../admin/requeue/preview.js";
 import { MAY_BE_OUTDATED_NOTE } from "../../admin/requeue/requeue.js";
+import type { ChangePlan } from "../../operator/bulk/plan.js";
+import { previewRequeue, type RequeuePreview } from "../../operator/bulk/requeue-preview.js";
 import type { Page, PageRequest, Paths } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, hiddenInput } from "../ui/widgets.js";

@@ -1,5 +1,5 @@
 /** The form that reschedules a job, on the job's page and again below an error. */
-import { parseLocalTimestamp } from "../../admin-shared/parse-timestamp.js";
+import { parseLocalTimestamp } from "../../operator/input/parse-timestamp.js";
 import { type Page, type PageRequest, parseJobId } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";

@@ -1,7 +1,6 @@
 /** The "Run now" action of the schedules page. */
-import { SCHEDULE_RUN_MESSAGES } from "../../admin/report/schedule-run.js";
-import { runAndReport } from "../../admin/schedule-actions.js";
-import { encodeFacts } from "../../admin/seen/facts.js";
+
+import { runAndReport } from "../../admin/controls/schedule-actions.js";
 import { checkFunction } from "../../base/options.js";
 import type { PgDatabase } from "../../db/executor.js";
 import { currentJobName } from "../../define/earlier-names.js";
@@ -9,6 +8,8 @@ import type { JobMap } from "../../define/job-definition.js";
 import type { SchedulerQueue } from "../../features/schedules/create-scheduler.js";
 import { checkSchedules, type ValidSchedule } from "../../features/schedules/define.js";
 import { type RunScheduleResult, type ScheduleToRun } from "../../features/schedules/run-now.js";
+import { encodeFacts } from "../../operator/seen/facts.js";
+import { SCHEDULE_RUN_MESSAGES } from "../../operator/text/schedule-run.js";
 import type { Page, PageRequest } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";

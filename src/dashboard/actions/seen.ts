@@ -1,8 +1,9 @@
 /** The field in which a form carries what the operator saw, and the page that says what has changed. */
-import { actIfUnchanged } from "../../admin/seen/act-if-unchanged.js";
-import { encodeFacts, type Facts } from "../../admin/seen/facts.js";
-import type { Subject } from "../../admin/seen/read-facts.js";
+
 import { formatLimit } from "../../features/limits/admin.js";
+import { actIfUnchanged } from "../../operator/seen/act-if-unchanged.js";
+import { encodeFacts, type Facts } from "../../operator/seen/facts.js";
+import type { Subject } from "../../operator/seen/read-facts.js";
 import type { PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, hiddenInput, timeElement } from "../ui/widgets.js";

@@ -1,15 +1,15 @@
 /** Plans the change that a form asks for, and either previews it or carries it out. */
 
-import { type ChangeOutcome, carryOut, findChildrenLeft } from "../../admin/bulk/carry-out.js";
+import type { RequeueOptions } from "../../admin/index.js";
+import { usageError } from "../../errors.js";
+import { type ChangeOutcome, carryOut, findChildrenLeft } from "../../operator/bulk/carry-out.js";
 import {
   type ChangePlan,
   getLeftOut,
   type JobChange,
   planChange,
   planUnseen,
-} from "../../admin/bulk/plan.js";
-import type { RequeueOptions } from "../../admin/index.js";
-import { usageError } from "../../errors.js";
+} from "../../operator/bulk/plan.js";
 import {
   getQueryParam,
   type JobsQuery,

@@ -1,6 +1,7 @@
 /** Gives each form a token, and recognizes a second submission by that token and its fields. */
-import { actOnce } from "../../admin/act-once.js";
+
 import { usageError } from "../../errors.js";
+import { actOnce } from "../../operator/seen/act-once.js";
 import type { Page, PageRequest } from "../request.js";
 import { html, type Markup, markupToString, rawHtml } from "../ui/html.js";
 import { hiddenInput, messagePage } from "../ui/widgets.js";

@@ -1,6 +1,7 @@
 /** The list of the app's job definitions. It runs no query. */
-import { formatPreciseDuration } from "../../admin-shared/format.js";
+
 import type { JobDefinition } from "../../define/job-definition.js";
+import { formatPreciseDuration } from "../../operator/text/format.js";
 import { formatShape } from "../forms/shape.js";
 import { mayUse, type Page, type PageRequest } from "../request.js";
 import { html } from "../ui/html.js";

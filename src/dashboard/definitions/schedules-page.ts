@@ -1,12 +1,12 @@
 /** The page that lists schedules: those defined in code, and those created at run time. */
 import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
+import { describeLastDue, isOverdue } from "../../features/schedules/admin.js";
+import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import {
   type LatestJob,
   readScheduleList,
   type ScheduleList,
-} from "../../admin/report/schedule-list.js";
-import { describeLastDue, isOverdue } from "../../features/schedules/admin.js";
-import { describeZoneAndBounds } from "../../features/schedules/timing.js";
+} from "../../operator/lists/schedule-list.js";
 import { findRunnableSchedule } from "../actions/run-schedule.js";
 import { seenInput } from "../actions/seen.js";
 import { mayUse, type Page, type PageRequest } from "../request.js";

@@ -5,18 +5,18 @@
  * The field `shown` is the hash of the payload that the operator saw. Scripts may omit it.
  */
 
-import { carryOut } from "../../admin/bulk/carry-out.js";
-import { type ChangePlan, planUnseen } from "../../admin/bulk/plan.js";
 import type { StoredJob } from "../../admin/index.js";
-import { type JobToEdit, readJobToEdit } from "../../admin/report/job-run.js";
-import { ALL_RESULT_MESSAGES } from "../../admin/report/result-messages.js";
-import { previewRequeue } from "../../admin/requeue/preview.js";
+import { protectNumbers, toSanitizedJson } from "../../admin/json-text.js";
 import { describeParentOfCorrected } from "../../admin/requeue/report.js";
-import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
-import { protectNumbers, toSanitizedJson } from "../../admin-shared/json-text.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { Schema } from "../../define/schema.js";
 import { usageError } from "../../errors.js";
+import { carryOut } from "../../operator/bulk/carry-out.js";
+import { type ChangePlan, planUnseen } from "../../operator/bulk/plan.js";
+import { previewRequeue } from "../../operator/bulk/requeue-preview.js";
+import { type JobToEdit, readJobToEdit } from "../../operator/job/job-run.js";
+import { encodeFacts, getJobFacts } from "../../operator/seen/facts.js";
+import { ALL_RESULT_MESSAGES } from "../../operator/text/result-messages.js";
 import { ASK_FIELD, renderRequeuePreview } from "../actions/requeue-forms.js";
 import { unlessChanged } from "../actions/seen.js";
 import { hashText } from "../actions/submit-once.js";

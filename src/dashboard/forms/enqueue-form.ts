@@ -1,12 +1,12 @@
 /** The form that enqueues a job: `/enqueue?name=report`, with `&job=7` to copy an earlier job. */
 import type { StoredJob } from "../../admin/index.js";
-import { readJobRun } from "../../admin/report/job-run.js";
-import { reportAction } from "../../admin-shared/report-action.js";
 import type { ActionDetails } from "../../base/action-event.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import { parseAnyVersion } from "../../define/parse-payload.js";
 import { callDefinition } from "../../enqueue/definition-errors.js";
 import { CONFLICTING_JOB_ID, usageError } from "../../errors.js";
+import { reportAction } from "../../feature-admin/report-action.js";
+import { readJobRun } from "../../operator/job/job-run.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";
 import { renderTextSegment } from "../ui/widgets.js";

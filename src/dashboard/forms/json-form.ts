@@ -1,7 +1,7 @@
 /** Renders and submits forms whose fields contain JSON. */
-import { JsonMeter } from "../../admin-shared/json-meter.js";
-import { parseTypedJson, toSanitizedJson } from "../../admin-shared/json-text.js";
-import { assertNothingLost, toCurrentInput } from "../../admin-shared/typed-input.js";
+
+import { parseTypedJson, toSanitizedJson } from "../../admin/json-text.js";
+import { assertNothingLost, toCurrentInput } from "../../admin/requeue/typed-input.js";
 import { CONTEXT_SIZE_LIMIT } from "../../define/job-context.js";
 import type { Schema } from "../../define/schema.js";
 import {
@@ -10,6 +10,7 @@ import {
   isDefinitionError,
 } from "../../enqueue/definition-errors.js";
 import { isQueueError, QueueError } from "../../errors.js";
+import { JsonMeter } from "../../operator/input/json-meter.js";
 import { formPage } from "../actions/form-pages.js";
 import type { Page, Paths } from "../request.js";
 import { type HtmlValue, html, type Markup, textareaContent } from "../ui/html.js";

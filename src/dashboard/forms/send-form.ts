@@ -1,9 +1,9 @@
 /** The form that sends the message that a job waits for: `/send?job=7&message=approved&key=42`. */
 
 import type { StoredJob, StoredStep } from "../../admin/index.js";
-import { encodeFacts, getMessageWaits, toWait } from "../../admin/seen/facts.js";
-import { type SendToJobResult, sendToJob } from "../../admin/seen/send-to-job.js";
 import { messageSchema } from "../../define/messages.js";
+import { encodeFacts, getMessageWaits, toWait } from "../../operator/seen/facts.js";
+import { type SendToJobResult, sendToJob } from "../../operator/seen/send-to-job.js";
 import { unlessChanged } from "../actions/seen.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
 import { type HtmlValue, html } from "../ui/html.js";

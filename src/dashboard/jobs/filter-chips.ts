@@ -1,6 +1,6 @@
 /** Shows a list's active filters, and how a search was understood. */
-import { splitPayloadConditions } from "../../admin/payload-filters.js";
-import { parseTimeFilters, type TimeFilterKey } from "../../admin-shared/time-filters.js";
+import { splitPayloadConditions } from "../../admin/jobs/payload-filters.js";
+import { parseTimeFilters, type TimeFilterKey } from "../../operator/input/time-filters.js";
 import type { FilterName, JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { timeElement } from "../ui/widgets.js";

@@ -1,8 +1,8 @@
 /** The form that filters a list of jobs, above the list and again below an error. */
-import { parseStateFilters, STATUS_BY_PHASE } from "../../admin/state-filters.js";
-import { TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
+import { parseStateFilters, STATUS_BY_PHASE } from "../../admin/jobs/state-filters.js";
 import { isQueryCanceled } from "../../db/errors/sql-errors.js";
 import { isQueueError } from "../../errors.js";
+import { TIME_FILTER_KEYS } from "../../operator/input/time-filters.js";
 import { JOB_STATES } from "../../row/types.js";
 import {
   type FilterName,

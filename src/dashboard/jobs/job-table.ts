@@ -1,10 +1,10 @@
 /** The table of jobs that the lists and the search show. */
 
 import type { TaggedJob } from "../../admin/index.js";
-import { addPreviews, readWaitReasons } from "../../admin/lists/job-list.js";
-import type { Mention } from "../../admin/search/mention-matcher.js";
-import { isNeverDue, type TextSegment } from "../../admin-shared/format.js";
-import { getJobTenants } from "../../admin-shared/job-tenants.js";
+import { isNeverDue, type TextSegment } from "../../feature-admin/format.js";
+import { getJobTenants } from "../../feature-admin/job-tenants.js";
+import { addPreviews, readWaitReasons } from "../../operator/lists/job-list.js";
+import type { Mention } from "../../operator/search/mention-matcher.js";
 import type { JobState } from "../../row/types.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";

@@ -1,11 +1,11 @@
 /** The pages that list jobs. */
 
-import { type JobList, readJobList } from "../../admin/lists/job-list.js";
-import { isPartOfState, type ListFilter } from "../../admin/lists/list-counts.js";
-import { suggestPayloadConditions } from "../../admin/payload-filters.js";
-import type { ScannedJobPage } from "../../admin/report/fill-page.js";
-import { hasSearchFilter } from "../../admin/state-filters.js";
-import type { Count } from "../../admin-shared/count.js";
+import type { Count } from "../../admin/counts/count.js";
+import { suggestPayloadConditions } from "../../admin/jobs/payload-filters.js";
+import { hasSearchFilter } from "../../admin/jobs/state-filters.js";
+import type { ScannedJobPage } from "../../operator/lists/fill-page.js";
+import { type JobList, readJobList } from "../../operator/lists/job-list.js";
+import { isPartOfState, type ListFilter } from "../../operator/lists/list-counts.js";
 import { foldedGroups } from "../overview/error-groups.js";
 import {
   describeFilter,

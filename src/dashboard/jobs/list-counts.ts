@@ -1,7 +1,8 @@
 /** Shows a list's counts: its total, the links to the other states, and a backlog's tenants. */
-import type { JobList } from "../../admin/lists/job-list.js";
-import { readDueTenants, sumCounts } from "../../admin/lists/list-counts.js";
-import { type Count, describeCount } from "../../admin-shared/count.js";
+
+import { type Count, describeCount } from "../../admin/counts/count.js";
+import type { JobList } from "../../operator/lists/job-list.js";
+import { readDueTenants, sumCounts } from "../../operator/lists/list-counts.js";
 import type { JobState } from "../../row/types.js";
 import { tenantLinks } from "../overview/group-cells.js";
 import type { JobsQuery, PageRequest } from "../request.js";

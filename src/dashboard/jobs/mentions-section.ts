@@ -2,8 +2,13 @@
  * The jobs that mention a search's text. The search's own page has only a link to them, so that no
  * scan can delay or lose an exact match. Its script follows that link, and then the next ones.
  */
-import { findMentions, type MentionQuery, parseMentionQuery } from "../../admin/search/mentions.js";
+
 import { checkInteger } from "../../base/options.js";
+import {
+  findMentions,
+  type MentionQuery,
+  parseMentionQuery,
+} from "../../operator/search/mentions.js";
 import type { Page, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { joinWithOr, relativeTime } from "../ui/widgets.js";

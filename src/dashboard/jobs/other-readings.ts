@@ -1,8 +1,8 @@
 /** Offers other readings of a search that missed. They are only links, since any text may be a key. */
-import { splitPayloadConditions } from "../../admin/payload-filters.js";
-import { findNearWord } from "../../admin/search/copied-text.js";
-import { findNearTag } from "../../admin/search/search-jobs.js";
-import { STATUS_BY_PHASE } from "../../admin/state-filters.js";
+import { splitPayloadConditions } from "../../admin/jobs/payload-filters.js";
+import { STATUS_BY_PHASE } from "../../admin/jobs/state-filters.js";
+import { findNearWord } from "../../operator/search/copied-text.js";
+import { findNearTag } from "../../operator/search/search-jobs.js";
 import { type JobsQuery, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { parsePeriod } from "../ui/typed-time.js";

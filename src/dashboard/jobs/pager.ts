@@ -2,7 +2,7 @@
  * The links between the pages of a list. A cursor leads only forward, so each page's URL also has
  * `seen`, the number of jobs before it, and in `back` the same two values for the earlier pages.
  */
-import type { ScannedJobPage } from "../../admin/report/fill-page.js";
+import type { ScannedJobPage } from "../../operator/lists/fill-page.js";
 import type { PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 

@@ -1,6 +1,6 @@
 /** Shows the jobs that are deleted or pruned. */
-import { readRemovedJob } from "../../admin/find-jobs.js";
-import { describeRemoval, type PrunedJob } from "../../admin/search/search-jobs.js";
+import { readRemovedJob } from "../../operator/search/find-jobs.js";
+import { describeRemoval, type PrunedJob } from "../../operator/search/search-jobs.js";
 import { mayUse, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { button, hiddenInput, messagePage, relativeTime } from "../ui/widgets.js";

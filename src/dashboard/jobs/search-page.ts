@@ -1,5 +1,5 @@
 /** The results of the search fields, in the page header and above a list. */
-import { type SearchResult, searchJobs } from "../../admin/search/search-jobs.js";
+import { type SearchResult, searchJobs } from "../../operator/search/search-jobs.js";
 import { COUNTED_JOBS, getQueryParam, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { parsePeriod } from "../ui/typed-time.js";

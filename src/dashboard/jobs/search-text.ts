@@ -1,12 +1,12 @@
 /** Turns the text of a search field into the filters of a list. */
-import { parseRecentFilter } from "../../admin/job-pages.js";
-import { unwrap } from "../../admin/search/copied-text.js";
-import { escapePattern } from "../../admin/search/mention-matcher.js";
-import { isTagInUse } from "../../admin/search/search-jobs.js";
-import { findStatus, getImpliedStatus } from "../../admin/state-filters.js";
-import { parseTagSelector } from "../../admin/tag-lookup.js";
-import { userFacingMessage } from "../../admin-shared/format.js";
+import { parseRecentFilter } from "../../admin/jobs/job-pages.js";
+import { findStatus, getImpliedStatus } from "../../admin/jobs/state-filters.js";
+import { parseTagSelector } from "../../admin/jobs/tag-lookup.js";
 import { isQueueError, usageError } from "../../errors.js";
+import { unwrap } from "../../operator/search/copied-text.js";
+import { escapePattern } from "../../operator/search/mention-matcher.js";
+import { isTagInUse } from "../../operator/search/search-jobs.js";
+import { userFacingMessage } from "../../operator/text/format.js";
 import { JOB_STATES } from "../../row/types.js";
 import {
   FILTER_NAMES,

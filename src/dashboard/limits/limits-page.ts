@@ -1,10 +1,10 @@
 /** The page of limits: each queue's limit, pauses, saturated limit keys, throttles and overrides. */
 
-import { type CountedLimitEntry, readLimits } from "../../admin/limits/read-limits.js";
-import type { Facts } from "../../admin/seen/facts.js";
-import { describeCount } from "../../admin-shared/count.js";
-import { formatCommand } from "../../admin-shared/format.js";
+import { describeCount } from "../../admin/counts/count.js";
 import { formatLimit, formatLimitTarget, THROTTLE_NOTES } from "../../features/limits/admin.js";
+import { type CountedLimitEntry, readLimits } from "../../operator/limits/read-limits.js";
+import type { Facts } from "../../operator/seen/facts.js";
+import { formatCommand } from "../../operator/text/format.js";
 import { seenInput } from "../actions/seen.js";
 import { COUNTED_JOBS, type JobsQuery, mayUse, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";

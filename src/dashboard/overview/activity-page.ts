@@ -1,13 +1,13 @@
 /** The activity page: throughput, wait time and run time per job name. */
 import type { ActivityPeriod, ActivitySlice, JobActivity } from "../../admin/index.js";
-import { readActivityReport } from "../../admin/report/activity-report.js";
-import { formatPreciseDuration } from "../../admin-shared/format.js";
 import { allJobNames } from "../../define/earlier-names.js";
 import {
   ACTIVITY_PERIODS,
   parseActivityPeriod,
   REPORT_DELAY_NOTICE,
 } from "../../features/activity/admin.js";
+import { readActivityReport } from "../../operator/lists/activity-report.js";
+import { formatPreciseDuration } from "../../operator/text/format.js";
 import { getQueryParam, invalidParamError, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { capitalize, DIMMED_ZERO, formatCount } from "../ui/widgets.js";

@@ -1,7 +1,7 @@
 /** The sortable table of job names, which compares each with its own earlier days. */
 import type { Activity, ActivityPeriod } from "../../admin/index.js";
-import type { ActivityReport } from "../../admin/report/activity-report.js";
-import { formatPreciseDuration } from "../../admin-shared/format.js";
+import type { ActivityReport } from "../../operator/lists/activity-report.js";
+import { formatPreciseDuration } from "../../operator/text/format.js";
 import { getQueryParam, invalidParamError, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { DIMMED_ZERO, formatCount } from "../ui/widgets.js";

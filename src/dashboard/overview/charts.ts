@@ -6,8 +6,8 @@
  * are lower case; the HTML parser restores their case.
  */
 import type { ActivityPeriod, JobActivity } from "../../admin/index.js";
-import { formatPreciseDuration } from "../../admin-shared/format.js";
 import { MILLISECOND, TIME_UNITS } from "../../base/time-units.js";
+import { formatPreciseDuration } from "../../operator/text/format.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount } from "../ui/widgets.js";
 import {

@@ -4,7 +4,7 @@
  * The page carries them, and sends them back with its next request. So nothing is stored, and it
  * does not matter which process answers.
  */
-import type { Count } from "../../admin-shared/count.js";
+import type { Count } from "../../admin/counts/count.js";
 import { fingerprint } from "../../db/table-names.js";
 
 export interface DuePoint {

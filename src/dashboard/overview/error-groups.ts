@@ -1,8 +1,8 @@
 /** The error groups of a list of failed or retrying jobs. */
 
-import { canGroup, readErrorGroups } from "../../admin/lists/error-groups.js";
-import type { ListFilter } from "../../admin/lists/list-counts.js";
 import { checkInteger } from "../../base/options.js";
+import { canGroup, readErrorGroups } from "../../operator/lists/error-groups.js";
+import type { ListFilter } from "../../operator/lists/list-counts.js";
 import { MAX_JOBS_PER_ACTION } from "../actions/select-jobs.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";

@@ -1,8 +1,9 @@
 /** The table of failed jobs grouped by error, used on the overview and the failed jobs page. */
 
+import type { TenantFailures } from "../../admin/counts/failures-sql.js";
 import type { FailureGroup } from "../../admin/index.js";
-import type { TenantFailures } from "../../admin/sql/list-failures.js";
-import { formatCommand, shellQuote } from "../../admin-shared/format.js";
+import { shellQuote } from "../../feature-admin/format.js";
+import { formatCommand } from "../../operator/text/format.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import {

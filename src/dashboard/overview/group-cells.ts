@@ -1,5 +1,5 @@
 /** The cells that say for whom, and since when, the jobs of an error group fail. */
-import type { MainTenants } from "../../admin/sql/main-tenants.js";
+import type { MainTenants } from "../../admin/counts/main-tenants-sql.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { formatCount, relativeTime, timeElement } from "../ui/widgets.js";

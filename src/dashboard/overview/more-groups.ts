@@ -1,6 +1,6 @@
 /** What follows a table of error groups: the groups that it leaves out, and the links to them. */
-import type { OmittedGroups } from "../../admin/sql/group-pages.js";
-import { pluralize } from "../../admin-shared/format.js";
+import type { OmittedGroups } from "../../admin/counts/group-pages-sql.js";
+import { pluralize } from "../../feature-admin/format.js";
 import type { JobsQuery, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 

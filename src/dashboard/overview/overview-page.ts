@@ -1,6 +1,6 @@
 /** The dashboard's home page: what is wrong, the totals, the chart, the queues and the errors. */
-import { type Count, describeCount } from "../../admin-shared/count.js";
-import { formatDuration, formatUtc } from "../../admin-shared/format.js";
+import { type Count, describeCount } from "../../admin/counts/count.js";
+import { formatDuration, formatUtc } from "../../feature-admin/format.js";
 import { COUNTED_JOBS, type Page, type PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { capitalize, formatCount } from "../ui/widgets.js";

@@ -1,6 +1,6 @@
 /** The table of queues, with their counts and the trend of their backlogs. */
-import { type Count, describeCount } from "../../admin-shared/count.js";
-import { formatDuration } from "../../admin-shared/format.js";
+import { type Count, describeCount } from "../../admin/counts/count.js";
+import { formatDuration } from "../../feature-admin/format.js";
 import { pauseForm } from "../actions/seen.js";
 import { COUNTED_JOBS, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";

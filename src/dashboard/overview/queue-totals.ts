@@ -1,11 +1,16 @@
 /** Adds up the overview's job counts for each job name, for each queue, and overall. */
 
-import { earliestDueAt, hasUnreadJobs } from "../../admin/diagnosis/job-sets.js";
-import type { OverviewReading } from "../../admin/diagnosis/read-views.js";
+import { earliestDueAt } from "../../admin/alarms/incident.js";
+import { addCounts, type Count, exactly } from "../../admin/counts/count.js";
 import type { JobCounts, StoredWorker } from "../../admin/index.js";
-import { type DueAndRunning, NO_JOBS, SMALL_QUEUE_JOBS } from "../../admin/report/queue-counts.js";
-import type { WaitingCounts } from "../../admin/sql/survey-waiting.js";
-import { addCounts, type Count, exactly } from "../../admin-shared/count.js";
+import { hasUnreadJobs } from "../../operator/diagnosis/job-sets.js";
+import {
+  type DueAndRunning,
+  NO_JOBS,
+  SMALL_QUEUE_JOBS,
+} from "../../operator/diagnosis/queue-counts.js";
+import type { OverviewReading } from "../../operator/diagnosis/read-views.js";
+import type { WaitingCounts } from "../../operator/diagnosis/survey-waiting-sql.js";
 
 /** Job counts for one queue, for one job name in a queue, or for all queues. */
 export interface JobTotals extends DueAndRunning, Pick<JobCounts, "lost" | "oldestDueAt"> {

@@ -1,5 +1,5 @@
 /** The table of retrying jobs, grouped by error. */
-import type { RetryGroup, WaitingSurvey } from "../../admin/sql/survey-waiting.js";
+import type { RetryGroup, WaitingSurvey } from "../../operator/diagnosis/survey-waiting-sql.js";
 import { COUNTED_JOBS, type JobsQuery, type PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount, headings, relativeTime } from "../ui/widgets.js";

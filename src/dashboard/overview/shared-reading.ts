@@ -4,9 +4,10 @@
  * Invariant: a tab gets only a reading that it could have made itself, and none that is older than
  * the one it shows. A page that is loaded, as after an action, always reads anew.
  */
-import { identifyReader } from "../../admin/diagnosis/identify-reader.js";
+
 import { canCallersShareIo } from "../../base/async-context.js";
 import { monotonicMs } from "../../base/time.js";
+import { identifyReader } from "../../operator/diagnosis/identify-reader.js";
 import type { PageRequest } from "../request.js";
 import { type Overview, readOverview } from "./read-overview.js";
 

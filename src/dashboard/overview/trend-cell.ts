@@ -1,5 +1,5 @@
 /** Shows whether a queue's backlog is shrinking, as far as that has been measured. */
-import { formatDuration } from "../../admin-shared/format.js";
+import { formatDuration } from "../../feature-admin/format.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount } from "../ui/widgets.js";
 import { type DuePoint, measureTrend } from "./due-history.js";

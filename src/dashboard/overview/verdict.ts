@@ -1,8 +1,8 @@
 /** The top of the overview: what is wrong, with causes and remedies. */
-import { describeIncident, describeJobSet } from "../../admin/diagnosis/describe.js";
-import { type Action, compareUrgency, type Incident } from "../../admin/diagnosis/incident.js";
-import type { Facts } from "../../admin/seen/facts.js";
-import { pluralize } from "../../admin-shared/format.js";
+import { describeIncident, describeJobSet } from "../../admin/alarms/describe.js";
+import { type Action, compareUrgency, type Incident } from "../../admin/alarms/incident.js";
+import { pluralize } from "../../feature-admin/format.js";
+import type { Facts } from "../../operator/seen/facts.js";
 import { seenInput } from "../actions/seen.js";
 import type { PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";

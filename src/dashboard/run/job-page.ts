@@ -1,16 +1,16 @@
 /** The job detail page: status, actions, a waterfall timeline, and the job's data. */
 
+import type { Explanation } from "../../admin/explain/explain-job.js";
 import type { StoredJobDetails, StoredOutput, StoredStep } from "../../admin/index.js";
-import type { Explanation } from "../../admin/report/explain-job.js";
-import { getJobFields, type JobField } from "../../admin/report/job-fields.js";
-import { formatJobOutput, parseModelToken } from "../../admin/report/job-output.js";
-import { readJobReport } from "../../admin/report/job-report.js";
-import { readStepDetails } from "../../admin/report/job-run.js";
-import { encodeFacts, getJobFacts } from "../../admin/seen/facts.js";
-import { formatUtc } from "../../admin-shared/format.js";
-import { hidePayloads } from "../../admin-shared/hidden-data.js";
-import { getJobTenants } from "../../admin-shared/job-tenants.js";
-import { toSanitizedJson } from "../../admin-shared/json-text.js";
+import { toSanitizedJson } from "../../admin/json-text.js";
+import { formatUtc } from "../../feature-admin/format.js";
+import { getJobTenants } from "../../feature-admin/job-tenants.js";
+import { getJobFields, type JobField } from "../../operator/job/job-fields.js";
+import { formatJobOutput, parseModelToken } from "../../operator/job/job-output.js";
+import { readJobReport } from "../../operator/job/job-report.js";
+import { readStepDetails } from "../../operator/job/job-run.js";
+import { encodeFacts, getJobFacts } from "../../operator/seen/facts.js";
+import { hidePayloads } from "../../operator/text/hidden-data.js";
 import type { JobState } from "../../row/types.js";
 import { ASK_FIELD } from "../actions/requeue-forms.js";
 import { rescheduleForm } from "../actions/reschedule-form.js";

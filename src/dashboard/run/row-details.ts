@@ -6,11 +6,12 @@ import type {
   StoredLogLine,
   StoredStep,
 } from "../../admin/index.js";
-import { formatPreciseDuration, formatUtc } from "../../admin-shared/format.js";
-import { hidePayloads } from "../../admin-shared/hidden-data.js";
-import { toSanitizedJson } from "../../admin-shared/json-text.js";
+import { toSanitizedJson } from "../../admin/json-text.js";
 import { flattenCauses } from "../../errors.js";
+import { formatUtc } from "../../feature-admin/format.js";
 import { formatStepError } from "../../features/steps/admin.js";
+import { formatPreciseDuration } from "../../operator/text/format.js";
+import { hidePayloads } from "../../operator/text/hidden-data.js";
 import type { PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { absoluteTime, formatCount } from "../ui/widgets.js";

@@ -5,7 +5,7 @@ import type {
   StoredJobDetails,
   StoredLogLine,
 } from "../../admin/index.js";
-import { formatPreciseDuration } from "../../admin-shared/format.js";
+import { formatPreciseDuration } from "../../operator/text/format.js";
 import type { PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount } from "../ui/widgets.js";

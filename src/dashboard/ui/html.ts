@@ -1,5 +1,5 @@
 /** HTML templates that escape every interpolated string. */
-import { sanitizeText } from "../../admin-shared/format.js";
+import { sanitizeText } from "../../operator/text/format.js";
 
 const TRUSTED_HTML_KEY = Symbol("markup");
 

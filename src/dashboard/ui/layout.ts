@@ -1,6 +1,6 @@
 /** The layout shared by all pages: navigation, the last action's result, and the refresh script. */
 
-import { ALL_RESULT_MESSAGES } from "../../admin/report/result-messages.js";
+import { ALL_RESULT_MESSAGES } from "../../operator/text/result-messages.js";
 import { forceRequeueForm } from "../actions/requeue-forms.js";
 import { searchSuggestions } from "../jobs/filter-form.js";
 import type { AppLabels, Page, PageRequest, Paths } from "../request.js";

@@ -1,8 +1,9 @@
 /** Reads typed times in the browser's zone, or in the one that a request names. */
-import { parseLocalTimestamp, type ReadClock } from "../../admin-shared/parse-timestamp.js";
-import { parseTimeFilter, TIME_FILTER_KEYS } from "../../admin-shared/time-filters.js";
+
 import { isQueueError, usageError } from "../../errors.js";
 import { parseTimeZone } from "../../features/schedules/cron-pattern.js";
+import { parseLocalTimestamp, type ReadClock } from "../../operator/input/parse-timestamp.js";
+import { parseTimeFilter, TIME_FILTER_KEYS } from "../../operator/input/time-filters.js";
 import { getQueryParam } from "../request.js";
 import { html, type Markup } from "./html.js";
 

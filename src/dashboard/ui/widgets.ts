@@ -1,13 +1,9 @@
 /** Small HTML components shared by several pages. */
 import type { StoredJob, TaggedJob } from "../../admin/index.js";
-import {
-  formatRelativeTime,
-  formatTags,
-  formatUtc,
-  type TextSegment,
-} from "../../admin-shared/format.js";
 import { splitTenantPrefix } from "../../define/tenant.js";
+import { formatRelativeTime, formatUtc, type TextSegment } from "../../feature-admin/format.js";
 import { formatProgress } from "../../features/progress/admin.js";
+import { formatTags } from "../../operator/text/format.js";
 import type { JobState, Progress } from "../../row/types.js";
 import type { Page, PageRequest, Paths } from "../request.js";
 import { type HtmlValue, html, type Markup } from "./html.js";

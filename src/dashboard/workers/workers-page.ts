@@ -1,7 +1,8 @@
 /** The page of workers, with the jobs that each has claimed. */
-import { readWorkers } from "../../admin/diagnosis/read-views.js";
+
 import type { StoredWorker, TaggedJob } from "../../admin/index.js";
-import { hidePayloads } from "../../admin-shared/hidden-data.js";
+import { readWorkers } from "../../operator/diagnosis/read-views.js";
+import { hidePayloads } from "../../operator/text/hidden-data.js";
 import type { Page, PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
 import { jobSummary, relativeTime } from "../ui/widgets.js";

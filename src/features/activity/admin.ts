@@ -1,9 +1,10 @@
 /** `admin.activity`: computes throughput and timing statistics from the stored counts. */
-import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
+
 import { assertKnownOptions, invalidOption } from "../../base/options.js";
 import type { Executor, PgExecutor } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
+import { type AdminQueueConfig, toExecutor } from "../../feature-admin/arguments.js";
 import { requireInstalled } from "../../row/installed.js";
 import { mergeHistograms, percentileMs } from "./sql.js";
 

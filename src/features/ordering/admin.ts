@@ -1,11 +1,11 @@
 /** The admin API that lists blocked ordering keys. */
 
-import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
 import { assertKnownOptions, checkInteger } from "../../base/options.js";
 import type { Executor, PgExecutor, Row } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
+import { type AdminQueueConfig, toExecutor } from "../../feature-admin/arguments.js";
 import { blockingFailedJobSql, firstJobOfKeySql, unfinishedJobsOfKeySql } from "../../row/heads.js";
 import { epochMsToDate, epochMsToDateOrNull } from "../../row/read.js";
 import {

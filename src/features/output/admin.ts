@@ -1,11 +1,12 @@
 /** `admin.readOutput`: reads a job's stored output and log. */
-import { type AdminQueueConfig, toExecutor } from "../../admin-shared/arguments.js";
-import { type ById, scopeIdToTenant, scopePrunedId } from "../../admin-shared/job-tenants.js";
+
 import { assertKnownOptions, checkInteger, MAX_INT32 } from "../../base/options.js";
 import type { PgExecutor } from "../../db/executor.js";
 import { statement } from "../../db/statements/statement.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import type { LogLine } from "../../define/output.js";
+import { type AdminQueueConfig, toExecutor } from "../../feature-admin/arguments.js";
+import { type ById, scopeIdToTenant, scopePrunedId } from "../../feature-admin/job-tenants.js";
 import { jobCreatedAtSql } from "../results/output-pages.js";
 import { hasOutputPrivileges } from "./sql.js";
 

@@ -1,5 +1,5 @@
 /** The operator-facing explanation for a job whose stored payload fails validation. */
-import { richText, type TextSegment } from "../../admin-shared/format.js";
+import { richText, type TextSegment } from "../../feature-admin/format.js";
 import { BAD_PAYLOAD_TIMEOUT_MS, ORIGINAL_PAYLOAD } from "./sql.js";
 
 /** Describes how many workers have rejected the payload, since when, and when the job will fail. */

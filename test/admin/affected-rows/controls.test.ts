@@ -1,5 +1,5 @@
 import { test } from "vitest";
-import { CLOSE_RECEIPT } from "../../../src/admin/sql/form-receipts.js";
+import { CLOSE_RECEIPT } from "../../../src/operator/seen/receipts-sql.js";
 import { admin, openTables, override, PAST, queue, row, throttle } from "./fixture.js";
 
 const { db, executor, expectRows } = await openTables();

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "vitest";
+import { rescheduleJobs } from "../../../src/admin/change/reschedule.js";
+import { cancelJobs, runJobsNow, skipBlockingJobs } from "../../../src/admin/change/sql.js";
+import { updateJobs } from "../../../src/admin/change/update-job.js";
 import { deleteOperation } from "../../../src/admin/delete/delete-sql.js";
-import { rescheduleJobs } from "../../../src/admin/reschedule.js";
-import { cancelJobs, runJobsNow, skipBlockingJobs } from "../../../src/admin/sql/change-jobs.js";
-import { updateJobs } from "../../../src/admin/update-job.js";
 import type { Executor } from "../../../src/db/executor.js";
 import {
   admin,

@@ -4,7 +4,7 @@ import { createAdmin, type RequeueOneOptions } from "drizzle-queue/admin";
 import { drainJobs } from "drizzle-queue/testing";
 import { afterAll, afterEach, expect, test } from "vitest";
 import { z } from "zod";
-import { createOneAndManyMethods } from "../../../src/admin/change-jobs.js";
+import { createOneAndManyMethods } from "../../../src/admin/change/change-jobs.js";
 import { requeueCorrected } from "../../../src/admin/requeue/requeue.js";
 import { runInProcess } from "../../cli/in-process.js";
 import { answerOnTerminal } from "../../cli/terminal.js";

@@ -1,12 +1,12 @@
 import { drizzle } from "drizzle-orm/node-postgres";
 import pg from "pg";
 import { afterAll, afterEach, beforeAll, expect, test } from "vitest";
+import { drizzleExecutor } from "../../../src/db/executor.js";
+import { tableNames } from "../../../src/db/table-names.js";
 import {
   findSnapshotHolders,
   toSnapshotFinding,
-} from "../../../src/admin/doctor/check-snapshots.js";
-import { drizzleExecutor } from "../../../src/db/executor.js";
-import { tableNames } from "../../../src/db/table-names.js";
+} from "../../../src/operator/doctor/check-snapshots.js";
 import { type PostgresServer, startPostgresServer } from "../../support/postgres-server.js";
 import { NEVER_MS } from "../../support/timing.js";
 import { waitUntil } from "../../support/wait-until.js";

@@ -8,9 +8,9 @@ import { createWorker, defineHandlers, type HandlerFor, type StepTry } from "dri
 import pg from "pg";
 import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
-import { checkServer, readServerInfo } from "../../../src/admin/doctor/check-server.js";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { OCCUPIES_SLOT_SQL } from "../../../src/features/limits/queue-row-sql.js";
+import { checkServer, readServerInfo } from "../../../src/operator/doctor/check-server.js";
 import { createDatabase } from "../../support/database.js";
 import { DRIVERS } from "../../support/drivers.js";
 import { createGate, openFixture } from "../../support/fixture.js";

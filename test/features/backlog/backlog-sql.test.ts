@@ -6,7 +6,7 @@ import { observeBacklogs } from "drizzle-queue/otel";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { z } from "zod";
-import { runDoctorChecks } from "../../../src/admin/doctor/run-checks.js";
+import { runDoctorChecks } from "../../../src/operator/doctor/run-checks.js";
 import { registerTelemetry } from "../../otel/telemetry.js";
 import { DRIVERS } from "../../support/drivers.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";

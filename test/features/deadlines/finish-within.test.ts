@@ -7,7 +7,7 @@ import { createTestSteps, drainJobs, runHandler } from "drizzle-queue/testing";
 import { type BatchHandlerFor, defineHandlers } from "drizzle-queue/worker";
 import { afterAll, beforeEach, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { getJobFields } from "../../../src/admin/report/job-fields.js";
+import { getJobFields } from "../../../src/operator/job/job-fields.js";
 import { importRelease, PREVIOUS_VERSION } from "../../compatibility/releases.js";
 import { RUNNERS, start, useDatabase } from "../../examples/recipes/app.js";
 import { createGate, openFixture } from "../../support/fixture.js";

@@ -7,8 +7,8 @@ import { drainJobs } from "drizzle-queue/testing";
 import { createWorker, defineHandlers, type WorkerSettings } from "drizzle-queue/worker";
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
-import { getJobFields } from "../../../src/admin/report/job-fields.js";
 import { enqueueFunctionSql } from "../../../src/enqueue/sql-function.js";
+import { getJobFields } from "../../../src/operator/job/job-fields.js";
 import {
   createGate,
   type Fixture,

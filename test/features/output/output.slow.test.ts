@@ -23,10 +23,10 @@ import {
   test,
 } from "vitest";
 import { z } from "zod";
-import { runDoctorChecks } from "../../../src/admin/doctor/run-checks.js";
 import { drizzleExecutor } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 import { pruneOutput } from "../../../src/features/output/sql.js";
+import { runDoctorChecks } from "../../../src/operator/doctor/run-checks.js";
 import { createRandom } from "../../../tools/crash/plan/random.js";
 import { createGate, type Fixture, openFixture } from "../../support/fixture.js";
 import { openPglite } from "../../support/pglite.js";

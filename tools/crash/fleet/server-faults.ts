@@ -1,6 +1,6 @@
 import pg from "pg";
+import { cancelJobs, type JobOperation } from "../../../src/admin/change/sql.js";
 import { requeueJobs } from "../../../src/admin/requeue/requeue.js";
-import { cancelJobs, type JobOperation } from "../../../src/admin/sql/change-jobs.js";
 import type { Executor, Row } from "../../../src/db/executor.js";
 import { tableNames } from "../../../src/db/table-names.js";
 

@@ -1,6 +1,6 @@
 import type pg from "pg";
+import { cancelJobs } from "../../../src/admin/change/sql.js";
 import { requeueJobs } from "../../../src/admin/requeue/requeue.js";
-import { cancelJobs } from "../../../src/admin/sql/change-jobs.js";
 import type { Executor, Row } from "../../../src/db/executor.js";
 import { runFragments } from "../../../src/db/statements/compose.js";
 import { tableNames } from "../../../src/db/table-names.js";

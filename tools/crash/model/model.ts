@@ -1,5 +1,5 @@
+import type { CancelResult } from "../../../src/admin/change/sql.js";
 import type { RequeueResult } from "../../../src/admin/requeue/sql.js";
-import type { CancelResult } from "../../../src/admin/sql/change-jobs.js";
 import type { UnsettledReason } from "../../../src/engine/settle/sql.js";
 import type { Claim, EnqueueItem, ModelOutcome } from "./commands.js";
 

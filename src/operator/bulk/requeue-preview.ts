@@ -1,0 +1,101 @@
+/** What the dashboard and the command line show before a requeue. It changes nothing. */
+
+import { changeJobs, type JobResult } from "../../admin/change/change-jobs.js";
+import { readRelatedJobs } from "../../admin/requeue/families.js";
+import { discardsSteps, resolveRequeueOptions } from "../../admin/requeue/options.js";
+import { formatJobLabel, formatQuotedList } from "../../admin/requeue/report.js";
+import {
+  decideRequeue,
+  getFailureHookNames,
+  type ResolvedRequeueOptions,
+} from "../../admin/requeue/rule.js";
+import type { Executor } from "../../db/executor.js";
+import type { TableNames } from "../../db/table-names.js";
+import { toExecutor } from "../../feature-admin/arguments.js";
+import { readTenants } from "../../feature-admin/job-tenants.js";
+import type { StoredJob } from "../../row/read.js";
+import { ALL_RESULT_MESSAGES } from "../text/result-messages.js";
+import { formatJobs } from "./describe-plan.js";
+import { type ChangePlan, type ChangeScope, getPlannedIds, toOperation } from "./plan.js";
+
+export interface RequeuePreview {
+  /** The result of each job that `lines` names. */
+  readonly answers: readonly string[];
+  readonly lines: readonly string[];
+}
+
+/** More jobs than this are not described one by one. */
+const MAX_DESCRIBED_JOBS = 10;
+
+/**
+ * Names each job, and what a dry run of the plan would do to it. Returns undefined if the plan is
+ * no requeue, or if there is nothing to confirm.
+ *
+ * @param mustAsk Whether to ask even if no follow-up has run. By default, that is so if the requeue
+ * discards steps or a payload.
+ */
+export async function previewRequeue(
+  scope: ChangeScope,
+  plan: ChangePlan,
+  mustAsk?: boolean,
+): Promise<RequeuePreview | undefined> {
+  if (plan.change.action !== "requeue") return undefined;
+  const { admin, db, tables, appQueue } = scope;
+  const { payload, keepSteps: _keepSteps, ...given } = plan.change.options;
+  const options = resolveRequeueOptions("requeueMany", given);
+  const [executor, ids] = [toExecutor("requeue", db), getPlannedIds(plan)];
+  const warnings = await describeFollowUps(executor, tables, ids, options);
+  const asks = mustAsk ?? (discardsSteps(options) || payload !== undefined);
+  if (warnings.length === 0 && !asks) return undefined;
+  const described = ids.length <= MAX_DESCRIBED_JOBS ? ids : [];
+  const dryRun = { executor, tables, isInTransaction: false, isDryRun: true };
+  const results = await changeJobs(toOperation(scope, plan), dryRun, described);
+  const tenants = await readTenants(executor, appQueue, described);
+  const lines: string[] = [];
+  for (const result of results) {
+    const job = await admin.getJob(db, result.id);
+    lines.push(...describeJob(job, tenants.get(result.id)), ...describeResult(result));
+  }
+  const answers = results.map(({ answer }) => answer);
+  if (discardsSteps(options) && answers.includes("requeued"))
+    lines.push("Side effects such as payments or emails may happen twice.");
+  return { answers, lines: lines.concat(warnings) };
+}
+
+function describeJob(job: StoredJob | undefined, tenant?: string | null): readonly string[] {
+  if (job === undefined) return [];
+  const label = `Job ${formatJobLabel(job)}${tenant ? `, tenant ${tenant}` : ""}: ${job.status}.`;
+  return job.lastError === null ? [label] : [label, `Last error: ${job.lastError}`];
+}
+
+const describeResult = ({ id, answer, note }: JobResult<string>): readonly string[] =>
+  [
+    answer === "requeued" ? [] : `Job ${id}: ${ALL_RESULT_MESSAGES[answer]?.text}.`,
+    note ?? [],
+  ].flat();
+
+const JOBS_PER_READ = 1_000;
+
+/** Warns if a job to be requeued has already enqueued its `whenFailed` job, which might be a refund. */
+async function describeFollowUps(
+  executor: Executor,
+  tables: TableNames,
+  ids: readonly number[],
+  options: ResolvedRequeueOptions,
+): Promise<readonly string[]> {
+  const found: (readonly string[])[] = [];
+  for (let start = 0; start < ids.length; start += JOBS_PER_READ) {
+    const chunk = ids.slice(start, start + JOBS_PER_READ);
+    const jobsById = await readRelatedJobs(executor, tables, { ...options, ids: chunk });
+    for (const job of chunk.flatMap((id) => jobsById.get(id) ?? [])) {
+      const names = getFailureHookNames(jobsById, job, options);
+      if (names.length > 0 && decideRequeue(jobsById, job, options).answer === "requeued")
+        found.push(names);
+    }
+  }
+  if (found.length === 0) return [];
+  const names = formatQuotedList([...new Set(found.flat())]);
+  return [
+    `A follow-up (${names}) has run or is queued for ${formatJobs(found.length)}. If it refunds or replaces the work, do not requeue.`,
+  ];
+}
