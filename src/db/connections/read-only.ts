@@ -34,14 +34,23 @@ const ROLE_READ_ONLY_SQL = `
   order by setrole = 0::oid, setdatabase = 0::oid
   limit 1`;
 
+const IS_SERVER_WIDE_SQL = "source not in ('database', 'user', 'database user', 'global')";
+
 /**
  * SQL for the server-wide value of `default_transaction_read_only`. If the session got its value
  * from ALTER ROLE or ALTER DATABASE, `pg_settings` hides the server-wide value, and we assume that
  * it is off.
+ *
+ * A SET hides where that value came from, and PgBouncer 1.26 sends one to each session that differs
+ * from its client. `set_config` with null undoes it until the transaction ends. It comes last,
+ * because RDS Proxy would pin the connection for it.
  */
 const SERVER_READ_ONLY_SQL = `
-  select case when $include_session::boolean then setting else reset_val end = 'on'
-    and source not in ('database', 'user', 'database user', 'global')
+  select case when $include_session::boolean then setting = 'on' and ${IS_SERVER_WIDE_SQL}
+    when reset_val = 'off' then false
+    when source <> 'session' then ${IS_SERVER_WIDE_SQL}
+    when set_config(name, null, true) = 'on'
+      then (select ${IS_SERVER_WIDE_SQL} from pg_settings where name = '${READ_ONLY_SETTING}') end
   from pg_settings where name = '${READ_ONLY_SETTING}'
     and (not $is_routine::boolean or current_setting('${READ_ONLY_SETTING}')::boolean)`;
 

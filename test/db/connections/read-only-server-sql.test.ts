@@ -93,3 +93,15 @@ test.each([
     await newSession.end();
   },
 );
+
+test("ignores a former database setting in a session that has overridden it, as PgBouncer 1.26 does", async () => {
+  await applySettings([["database", "on"]]);
+  const session = await connect();
+  await session.query("set default_transaction_read_only = off");
+  expect(await checkReadOnly(session)).toBe("setting");
+  await applySettings([]);
+  expect(await checkReadOnly(session)).toBeUndefined();
+  const { rows } = await session.query("show default_transaction_read_only");
+  expect(rows).toEqual([{ default_transaction_read_only: "off" }]);
+  await session.end();
+});

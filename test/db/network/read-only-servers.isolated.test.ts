@@ -10,6 +10,8 @@ import { createWorker, type HandlerFor } from "drizzle-queue/worker";
 import pg from "pg";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { getReadOnlyReason } from "../../../src/db/connections/read-only.js";
+import { drizzleExecutor } from "../../../src/db/executor.js";
 import { createDatabaseOn, type TestDatabase } from "../../support/database.js";
 import { DRIVERS } from "../../support/drivers.js";
 import { createEventSpy, type EventSpy } from "../../support/events.js";
@@ -306,6 +308,19 @@ test.skipIf(!hasPgBouncer())(
     expect(await job(id)).toEqual({ status: "done", attempts: 1 });
   },
 );
+
+test("a SET in the session, as PgBouncer 1.26 sends it, does not hide the server's configuration", async () => {
+  const [cause] = READ_ONLY_CAUSES;
+  const readReason = () =>
+    asAdmin((client) => getReadOnlyReason(drizzleExecutor(drizzle(client)), false));
+  await cause?.begin();
+  try {
+    await waitUntil("the server is read-only", async () => (await readReason()) === "setting");
+  } finally {
+    await cause?.end();
+  }
+  await waitUntil("the server is writable", async () => (await readReason()) === undefined);
+});
 
 test("on PGlite, a worker pauses while the session is read-only", async () => {
   const spy = createEventSpy();
