@@ -11,6 +11,7 @@ import { BATCH_RETRY_SQL } from "../../engine/claim/result.js";
 import {
   ALREADY_PROCESSED,
   assertGuardSql,
+  type CommittingAttempt,
   getGuardReason,
   IDEMPOTENCY_COLUMNS,
   insertProcessedKeysSql,
@@ -19,7 +20,6 @@ import {
 import { type Attempt, batchFenceSql, batchFenceValues } from "../../row/fence.js";
 import { hasLiveLease, hasStatus } from "../../row/states.js";
 import { setDone } from "../../row/transitions.js";
-import type { StoredProgress } from "../../row/types.js";
 
 /**
  * Matches the running jobs of a batch whose lease is still valid. The subquery hides the ids from
@@ -52,16 +52,6 @@ export async function lockBatch(
 ): Promise<ReadonlySet<number>> {
   const [row] = await executor.run(LOCK_BATCH(tables, batchFenceValues("batch", items)));
   return new Set(readIntegers(row?.["ids"]));
-}
-
-/** A job of a batch that is about to be marked done. */
-export interface JobCompletion extends Attempt {
-  /** Whether the job may have an idempotency key to record. */
-  readonly hasIdempotencyKey: boolean;
-  /** The result as JSON text, or null. */
-  readonly result: string | null;
-  /** The last progress that the handler reported. */
-  readonly progress?: StoredProgress | undefined;
 }
 
 /**
@@ -113,7 +103,7 @@ export interface CompleteBatchResult {
 export async function completeBatch(
   executor: Executor,
   tables: TableNames,
-  items: readonly JobCompletion[],
+  items: readonly CommittingAttempt[],
   processedKeysMs: number | null,
 ): Promise<CompleteBatchResult> {
   const progressEntries = items.flatMap(({ id, progress }) => (progress ? [[id, progress]] : []));

@@ -3,6 +3,7 @@
  * transaction that enqueues them.
  */
 import type { EventOccurrence, QueueEvent } from "../../base/events.js";
+import type { EnqueuedJob } from "../../base/instrumentation.js";
 import { DeadlineError, startTimer, timing, withDeadline } from "../../base/time.js";
 import {
   drizzleExecutor,
@@ -69,16 +70,10 @@ export function findDueOccurrences(
   };
 }
 
-/** The job enqueued for an occurrence of a schedule. */
-export interface ScheduledJob {
-  readonly id: number;
-  readonly created: boolean;
-}
-
 /** Whether an occurrence was enqueued or skipped. */
 export interface OccurrenceResult extends Pick<DueOccurrence, "dueMs" | "missed"> {
   /** The enqueued job, or the reason why the occurrence was skipped. */
-  readonly job: ScheduledJob | "overlap" | "late" | "conflict";
+  readonly job: EnqueuedJob | "overlap" | "late" | "conflict";
 }
 
 /**
@@ -107,7 +102,7 @@ export interface ScheduleUpdate extends Omit<DueOccurrences, "due"> {
  */
 export async function enqueueOccurrences(
   { due, lastDueMs, nextDueMs }: DueOccurrences,
-  enqueue: (dueMs: number) => Promise<ScheduledJob>,
+  enqueue: (dueMs: number) => Promise<EnqueuedJob>,
 ): Promise<ScheduleUpdate & { readonly results: readonly OccurrenceResult[] }> {
   const results: OccurrenceResult[] = [];
   let jobId: number | null = null;

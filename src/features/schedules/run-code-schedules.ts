@@ -3,6 +3,7 @@
  * occurrences.
  */
 import { eventError } from "../../base/event-error.js";
+import type { EnqueuedJob } from "../../base/instrumentation.js";
 import { createRetryBackoff, monotonicMs, timing } from "../../base/time.js";
 import { isLockTimeout } from "../../db/errors/sql-errors.js";
 import type { Executor, PgTransaction } from "../../db/executor.js";
@@ -12,7 +13,6 @@ import {
   enqueueOccurrences,
   findDueOccurrences,
   type OccurrenceResult,
-  type ScheduledJob,
   type SchedulerContext,
   toOccurrenceEvent,
   transactWithTimeout,
@@ -43,7 +43,7 @@ export type EnqueueOccurrence = (
   tx: PgTransaction,
   schedule: ValidSchedule,
   dueMs: number,
-) => Promise<ScheduledJob>;
+) => Promise<EnqueuedJob>;
 
 /** Estimates the server's time. It may lag slightly, but is never ahead. */
 type DbClock = () => number;

@@ -5,6 +5,7 @@
 
 import { eventError } from "../../base/event-error.js";
 import type { EventOccurrence, QueueEvent } from "../../base/events.js";
+import type { EnqueuedJob } from "../../base/instrumentation.js";
 import { monotonicMs } from "../../base/time.js";
 import type { Executor, PgTransaction } from "../../db/executor.js";
 import { assertRowsVisible } from "../../db/grants/row-security.js";
@@ -19,7 +20,6 @@ import {
   type DueOccurrences,
   enqueueOccurrences,
   findDueOccurrences,
-  type ScheduledJob,
   type SchedulerContext,
   toOccurrenceEvent,
   transactWithTimeout,
@@ -174,11 +174,11 @@ async function enqueueScheduledJobs(
   const isBulk = rows.length > 1 && jobs.length > 0;
   const bulkResults = isBulk ? await queue.enqueueMany(tx as never, jobs as never) : [];
   let next = 0;
-  const nextJob = async (): Promise<ScheduledJob> => {
+  const nextJob = async (): Promise<EnqueuedJob> => {
     const index = next++;
     const job =
       bulkResults[index] ?? (await queue.enqueueMany(tx as never, [jobs[index]] as never))[0];
-    return job as ScheduledJob;
+    return job as EnqueuedJob;
   };
   const enqueued: ScheduleOutcome[] = [];
   for (const { row, ...found } of prepared) {
