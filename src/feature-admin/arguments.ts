@@ -15,7 +15,7 @@ import { currentTenant } from "../define/calling-job.js";
 import { allJobNames, currentJobName } from "../define/earlier-names.js";
 import { type JobContext } from "../define/job-context.js";
 import type { KeyInput } from "../define/job-definition.js";
-import { readKeyTenant } from "../define/job-owner.js";
+import { isShared, readKeyTenant } from "../define/job-owner.js";
 import type { CheckedLimits } from "../define/queue-limits.js";
 import { serializeTags } from "../define/tags.js";
 import { checkTenant, ensureTenantPrefix, hasTenantPrefix } from "../define/tenant.js";
@@ -117,9 +117,6 @@ export type TenantKeyConfig = Pick<
   "jobs" | "jobContext" | "allTenants" | "callerTenant"
 >;
 
-const tenantsShareKeys = (jobs: AnyJobDefinitions, name: string | undefined): boolean =>
-  name !== undefined && jobs[currentJobName(jobs, name)]?.sharedKeys === true;
-
 /**
  * Validates a filter's tags and serializes them as JSON.
  *
@@ -132,7 +129,7 @@ export function serializeTagFilter(
   { name, tags }: { readonly name?: string | undefined; readonly tags?: unknown },
 ): string {
   const tagsJson = serializeTags(`${caller}: tags`, tags);
-  if (Object.hasOwn(tags as object, "tenant") || tenantsShareKeys(jobs, name)) return tagsJson;
+  if (Object.hasOwn(tags as object, "tenant") || isShared(jobs, name)) return tagsJson;
   if (allTenants || jobContext === undefined || currentTenant(jobContext) === null) return tagsJson;
   throw usageError(
     `${caller}: called in a tenant's context, but these tags would match jobs of all tenants. Add the "tenant" tag.`,
@@ -153,7 +150,7 @@ export function toStoredKey(
 ): string {
   const tenant = checkTenant(`${caller}: tenant`, tenantOption);
   assertCallerOwns({ callerTenant }, `${caller}: the key`, readKeyTenant(key));
-  if (tenantsShareKeys(jobs, name)) return key;
+  if (isShared(jobs, name)) return key;
   if (tenant !== null) return ensureTenantPrefix(`${caller}: the key`, tenant, key);
   if (tenantOption === null || !jobContext?.tenant || hasTenantPrefix(key)) return key;
   throw usageError(

@@ -3,6 +3,7 @@
  * mentions: a needless step takes a moment to dismiss, but a missing one would go unnoticed.
  */
 import { readFileSync } from "node:fs";
+import { formatList } from "../../feature-admin/format.js";
 import { listImportedFiles, removeComments } from "../loader/analyze.js";
 import { findFiles, SOURCE_EXTENSION, type Sources, toAppPath } from "./app-files.js";
 import { isV1 } from "./app-package.js";
@@ -10,7 +11,6 @@ import { type Driver, findConnectingCode } from "./db-module.js";
 
 const RELATIONS = /\b(relations|defineRelations(Part)?)\b/;
 const UNEXPORTED_RELATIONS = /(?<!export const \w+=)\brelations\(/;
-const MAX_NAMED_FILES = 5;
 
 /** Reads every file that may decide how the app connects, starting with the most likely ones. */
 export async function readAppFiles(sources: Sources, configFile: string): Promise<Sources> {
@@ -27,8 +27,7 @@ export async function readAppFiles(sources: Sources, configFile: string): Promis
 
 function nameFiles(files: Sources, patternOf: (path: string) => RegExp): string | undefined {
   const paths = [...files].flatMap(([path, code]) => (patternOf(path).test(code) ? path : []));
-  const more = paths.splice(MAX_NAMED_FILES).length;
-  return paths.length === 0 ? undefined : paths.join(", ") + (more ? ` and ${more} more` : "");
+  return paths.length === 0 ? undefined : formatList(paths);
 }
 
 /** Returns what the user must do so that the worker has the app's TLS, if anything. */

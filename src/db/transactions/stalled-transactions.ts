@@ -10,7 +10,7 @@ import { eventError } from "../../base/event-error.js";
 import type { Emit } from "../../base/events.js";
 import { monotonicMs } from "../../base/time.js";
 import { withLoginRoleSql } from "../connections/lost-response.js";
-import { sqlState } from "../errors/sql-errors.js";
+import { isPermissionDenied } from "../errors/sql-errors.js";
 import type { Executor } from "../executor.js";
 import { serverStatement } from "../statements/statement.js";
 import { MARKER_LOCK_CLASS } from "./transaction-settings.js";
@@ -20,7 +20,6 @@ export const STALL_CHECK = "find_stalled_transactions";
 
 /** How long a backend must be seen without progress, however old its statement is. */
 const MIN_OBSERVED_MS = 1_000;
-const INSUFFICIENT_PRIVILEGE = "42501";
 
 /** `progress` differs for each transaction, each statement, and each chunk of a COPY. */
 const waitingForClientSql = (pid: string): string => `
@@ -86,7 +85,7 @@ export function createStallMonitor(executor: Executor, emit: Emit): StallMonitor
 
   const find = async (): Promise<Stall[]> => {
     const rows = await executor.run(FIND_STALLED()).catch((error: unknown) => {
-      isForbidden = sqlState(error) === INSUFFICIENT_PRIVILEGE;
+      isForbidden = isPermissionDenied(error);
       stalls = [];
       throw error;
     });
@@ -107,7 +106,7 @@ export function createStallMonitor(executor: Executor, emit: Emit): StallMonitor
       const [row] = await executor.run(TERMINATE_STALLED_TRANSACTION({ pid, progress }));
       if (row?.["terminated"] === true) emit?.({ type: "transaction.terminated", pid, stalledMs });
     } catch (error) {
-      if (sqlState(error) !== INSUFFICIENT_PRIVILEGE) throw error;
+      if (!isPermissionDenied(error)) throw error;
       emit?.({ type: "transaction.stuck", pid, stalledMs, error: eventError(error) });
     }
     stall.dueAtMs = Infinity;

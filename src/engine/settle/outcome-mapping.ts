@@ -6,10 +6,11 @@
 
 import { type EventError, eventErrorWithStack } from "../../base/event-error.js";
 import type { AttemptEndEvent, EventAttempt, QueueEvent } from "../../base/events.js";
+import { sanitizeError } from "../../base/sanitize-error.js";
 import type { FailureMetadata } from "../../row/failure-metadata.js";
 import type { NewJob } from "../../row/insert.js";
 import type { BatchRetry } from "../../row/types.js";
-import { formatErrorSummary, type Outcome, toStoredError } from "../attempt/outcome.js";
+import { formatErrorSummary, type Outcome } from "../attempt/outcome.js";
 import { attemptEventFields, type LeasedJob } from "../lease/leased-job.js";
 import type { SerializedError, SettleItem, Settlement, StatusChange } from "./sql.js";
 
@@ -246,7 +247,7 @@ export const mayFail = (
   outcome.kind === "fail" || (outcome.kind === "release" && outcome.error !== undefined);
 
 function serializeError(leased: LeasedJob, thrown: unknown, batch?: BatchRetry): SerializedError {
-  const stored = { ...toStoredError(thrown), ...leased.findErrorStep(thrown), batch };
+  const stored = { ...sanitizeError(thrown), ...leased.findErrorStep(thrown), batch };
   // The server fills in "at". The null placeholder only fixes the order of the keys.
   return {
     error: leased.escaper.json(

@@ -3,8 +3,8 @@ import { createQueue, defineJob } from "drizzle-queue";
 import { createWorker } from "drizzle-queue/worker";
 import { afterAll, beforeAll, describe, expect, test } from "vitest";
 import { z } from "zod";
+import { sanitizeError } from "../../../src/base/sanitize-error.js";
 import { captureCallSite } from "../../../src/engine/attempt/call-site.js";
-import { toStoredError } from "../../../src/engine/attempt/outcome.js";
 import { DRIVERS } from "../../support/drivers.js";
 import { type Fixture, openFixture } from "../../support/fixture.js";
 
@@ -23,7 +23,7 @@ test("only the stored copy of an error gets the call site, even if the error is 
   const error = Object.assign(new Error("No table."), { code: "42P01", severity: "ERROR", stack });
   captureCallSite(captureCallSite)(Object.freeze(error));
   expect(error.stack).toBe(stack);
-  expect(toStoredError(error)).toMatchObject({
+  expect(sanitizeError(error)).toMatchObject({
     code: "42P01",
     message: "No table.",
     stack: expect.stringContaining("call-site.test"),
@@ -41,7 +41,7 @@ test.for([
   const frames = `\n    at parse (driver.js:2:2)\n    at ${frame.replace("FILE", String(file))}`;
   const error = Object.assign(new Error("No."), { code, stack: `Error: No.${frames}` });
   captureCallSite(captureCallSite)(error);
-  expect(toStoredError(error).stack?.replace(frames, "")).toMatch(
+  expect(sanitizeError(error).stack?.replace(frames, "")).toMatch(
     isAdded ? /^Error: No\.(\n {4}at .*[\d)]){3}$/ : /^Error: No\.$/,
   );
   expect(Error.stackTraceLimit).toBe(stackTraceLimit);

@@ -1,13 +1,10 @@
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
+import { sanitizeError } from "../../../src/base/sanitize-error.js";
 import { SnoozeJob } from "../../../src/base/snooze-job.js";
 import { markFromOwnServer, markIfLostStatement } from "../../../src/db/errors/sql-errors.js";
 import { defineJob } from "../../../src/define/define-job.js";
-import {
-  classifyError,
-  formatErrorSummary,
-  toStoredError,
-} from "../../../src/engine/attempt/outcome.js";
+import { classifyError, formatErrorSummary } from "../../../src/engine/attempt/outcome.js";
 import { attemptError, LeasedJob } from "../../../src/engine/lease/leased-job.js";
 import { AttemptError, type AttemptErrorCode, FailJob } from "../../../src/errors.js";
 import { claimedJob } from "../../support/claims.js";
@@ -213,5 +210,5 @@ test.for<[string, Error, string, string?]>([
   ["names a step once", new Error('Step "a" failed'), 'Error: Step "a" failed', "a"],
   ["keeps room for it", new Error("x".repeat(600)), `Error: ${"x".repeat(479)} (in step "a")`, "a"],
 ])("the summary of an error %s", ([, error, expected, step]) => {
-  expect(formatErrorSummary(toStoredError(error), step)).toBe(expected);
+  expect(formatErrorSummary(sanitizeError(error), step)).toBe(expected);
 });

@@ -1,7 +1,8 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import { eventError } from "../../../src/base/event-error.js";
-import { formatErrorSummary, toStoredError } from "../../../src/engine/attempt/outcome.js";
+import { sanitizeError } from "../../../src/base/sanitize-error.js";
+import { formatErrorSummary } from "../../../src/engine/attempt/outcome.js";
 import { flattenCauses } from "../../../src/errors.js";
 
 /** Strings that may contain NUL, lone surrogates and control characters. */
@@ -113,7 +114,7 @@ const isStorable = (text: string | null): boolean =>
 test("converts any thrown value to a size-limited record that is valid jsonb", () => {
   fc.assert(
     fc.property(thrown, (make) => {
-      const stored = toStoredError(make());
+      const stored = sanitizeError(make());
       const json = JSON.stringify(stored);
       expect(JSON.parse(json)).toEqual(stored);
       expect(json.length).toBeLessThan(100_000);
@@ -134,7 +135,7 @@ test("converts any thrown value to a size-limited record that is valid jsonb", (
 test("summarizes any thrown value in one short line that PostgreSQL can store", () => {
   fc.assert(
     fc.property(thrown, (make) => {
-      const line = formatErrorSummary(toStoredError(make()));
+      const line = formatErrorSummary(sanitizeError(make()));
       expect(line.length).toBeLessThanOrEqual(500);
       expect(line).not.toContain("\n");
       expect(isStorable(line)).toBe(true);

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "vitest";
 import { eventError, eventErrorWithStack } from "../../../src/base/event-error.js";
-import { formatErrorSummary, toStoredError } from "../../../src/engine/attempt/outcome.js";
+import { sanitizeError } from "../../../src/base/sanitize-error.js";
+import { formatErrorSummary } from "../../../src/engine/attempt/outcome.js";
 import { FailJob } from "../../../src/errors.js";
 
 const throwingGetter = Object.defineProperty(new Error("x"), "message", {
@@ -39,7 +40,7 @@ const unusualValues: readonly (readonly [string, unknown])[] = [
 
 describe("unusual thrown values", () => {
   test.each(unusualValues)("converts %s to a storable error", (_, thrown) => {
-    const stored = toStoredError(thrown);
+    const stored = sanitizeError(thrown);
     expect(typeof stored.message).toBe("string");
     expect(JSON.parse(JSON.stringify(stored))).toEqual(stored);
     expect(formatErrorSummary(stored)).not.toContain("\n");
@@ -53,19 +54,19 @@ test.each<[Error, string]>([
   [new TypeError(), "TypeError"],
   [Object.assign(new Error(""), { code: "ENOENT" }), "ENOENT"],
 ])("keeps the name and stack of an error without a message: %s", (error, line) => {
-  const stored = toStoredError(error);
+  const stored = sanitizeError(error);
   expect(stored).toMatchObject({ name: error.name, message: "" });
   expect(stored.stack).toContain("stored-error.test.ts");
   expect(formatErrorSummary(stored)).toBe(line);
 });
 
 test("stores an empty name as Error, and an empty code or stack as null", () => {
-  const stored = toStoredError({ name: "", code: "", stack: "", message: "m" });
+  const stored = sanitizeError({ name: "", code: "", stack: "", message: "m" });
   expect(stored).toEqual({ name: "Error", code: null, stack: null, message: "m" });
 });
 
 test("replaces NUL and lone surrogates, which PostgreSQL rejects", () => {
-  const { message, stack } = toStoredError(new Error("a\0b\ud800c"));
+  const { message, stack } = sanitizeError(new Error("a\0b\ud800c"));
   expect(message).toBe("a\uFFFDb\uFFFDc");
   expect(stack).not.toContain("\0");
 });
@@ -74,7 +75,7 @@ test("truncates a huge name, message and stack", () => {
   const error = new Error("m".repeat(5_000_000));
   error.name = "N".repeat(5_000_000);
   error.stack = "s".repeat(5_000_000);
-  expect(JSON.stringify(toStoredError(error)).length).toBeLessThan(10_000);
+  expect(JSON.stringify(sanitizeError(error)).length).toBeLessThan(10_000);
 });
 
 test("stores the driver's error for a failed query, without the bound parameters", () => {
@@ -84,11 +85,11 @@ test("stores the driver's error for a failed query, without the bound parameters
     params: ["secret-marker"],
     cause: driverError,
   });
-  expect(toStoredError(drizzleError)).toMatchObject({
+  expect(sanitizeError(drizzleError)).toMatchObject({
     code: "23505",
     message: "duplicate key value",
   });
-  expect(JSON.stringify(toStoredError(drizzleError))).not.toContain("secret-marker");
+  expect(JSON.stringify(sanitizeError(drizzleError))).not.toContain("secret-marker");
   expect(JSON.stringify(eventErrorWithStack(drizzleError))).not.toContain("secret-marker");
 });
 
@@ -99,7 +100,7 @@ describe("error causes", () => {
 
   test("stores nested causes", () => {
     const failed = new TypeError("fetch failed", { cause: sourceError });
-    const stored = toStoredError(new Error("No rates today", { cause: failed }));
+    const stored = sanitizeError(new Error("No rates today", { cause: failed }));
     expect(stored).toMatchObject({
       message: "No rates today",
       cause: {
@@ -133,7 +134,7 @@ describe("error causes", () => {
       { length: 1_000 },
       () => new Error("m".repeat(5_000), { cause: error }),
     );
-    const stored = toStoredError(error);
+    const stored = sanitizeError(error);
     expect(stored.cause).toBeUndefined();
     expect(stored.errors).toHaveLength(5);
     expect(JSON.stringify(stored).length).toBeLessThan(15_000);
@@ -149,11 +150,11 @@ describe("error causes", () => {
       params: ["secret-marker"],
       cause: driver,
     });
-    const stored = toStoredError(new Error("Not saved", { cause: query }));
+    const stored = sanitizeError(new Error("Not saved", { cause: query }));
     expect(stored.cause).toMatchObject({ message: "invalid input syntax for type uuid" });
     expect(JSON.stringify(stored)).not.toContain("secret-marker");
     const appError = new Error("Not sent", { cause: { to: "secret-marker" } });
-    expect(JSON.stringify([toStoredError(appError), eventError(appError)])).not.toContain(
+    expect(JSON.stringify([sanitizeError(appError), eventError(appError)])).not.toContain(
       "secret-marker",
     );
   });
@@ -166,7 +167,7 @@ test("keeps the server's message for a PGlite error that has query and params pr
     query: "insert …",
     params: ["secret-marker"],
   });
-  expect(formatErrorSummary(toStoredError(error))).toBe('42P01: relation "effects" does not exist');
+  expect(formatErrorSummary(sanitizeError(error))).toBe('42P01: relation "effects" does not exist');
 });
 
 test("an event's stack trace omits its first line, which could reveal a message that was redacted", () => {
@@ -191,7 +192,7 @@ test("keeps the frames of an error whose value is redacted, even if the value lo
   const error = Object.assign(new Error('invalid input: "x\n    at secret-marker"'), {
     code: "22P02",
   });
-  const { stack } = toStoredError(error);
+  const { stack } = sanitizeError(error);
   expect(stack).toMatch(/^invalid input\n\s+at .*stored-error\.test\.ts/);
   expect(stack).not.toContain("secret-marker");
 });

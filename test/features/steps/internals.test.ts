@@ -1,7 +1,7 @@
 import { JobFailedError } from "drizzle-queue";
 import { describe, expect, test } from "vitest";
 import { z } from "zod";
-import { durationMs } from "../../../src/base/duration.js";
+import { clampedDurationMs, durationMs } from "../../../src/base/duration.js";
 import { defineJob } from "../../../src/define/define-job.js";
 import {
   parseSleepTime,
@@ -34,7 +34,7 @@ describe("duration parsing", () => {
     expect(durationMs("x", { days: 1, hours: 2, minutes: 3, seconds: 4.5 })).toBe(93_784_500);
     expect(durationMs("x", { days: 1, hours: undefined })).toBe(86_400_000);
     expect(durationMs("x", {})).toBeUndefined();
-    expect(durationMs("x", { as: "a" } as never, ["as"])).toBeUndefined();
+    expect(clampedDurationMs("x", { as: "a" } as never, ["as"])).toBeUndefined();
   });
 
   test.each([
