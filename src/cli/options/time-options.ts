@@ -3,7 +3,12 @@ import process from "node:process";
 import { suggestPayloadConditions } from "../../admin/jobs/payload-filters.js";
 import type { UnknownRecord } from "../../base/options.js";
 import { formatUtc, shellQuote } from "../../feature-admin/format.js";
-import { parseRelativeTime, parseTimeFilter } from "../../operator/input/time-filters.js";
+import {
+  parseRelativeTime,
+  parseTimeFilter,
+  parseTimeFilters,
+  type TimeFilterKey,
+} from "../../operator/input/time-filters.js";
 import { defineCommand } from "../command.js";
 import { toPrintable } from "../terminal/output.js";
 
@@ -17,6 +22,9 @@ const MEANING_BY_FLAG: Readonly<Record<string, string>> = {
 
 const getTimeOptions = (options: UnknownRecord): readonly (readonly [string, string])[] =>
   Object.entries(options).filter((entry): entry is [string, string] => entry[0] in MEANING_BY_FLAG);
+
+const toKey = (flag: string): TimeFilterKey =>
+  flag.replace("-s", "S").replace("-u", "U") as TimeFilterKey;
 
 function describeLikelyMistake(where: string): string[] {
   const hint = suggestPayloadConditions(where);
@@ -35,8 +43,16 @@ export const defineFilterCommand: typeof defineCommand = (command) =>
       const given: UnknownRecord = context.options;
       const instants: Record<string, string> = {};
       const notes = ((given["where"] ?? []) as readonly string[]).flatMap(describeLikelyMistake);
-      for (const [flag, text] of getTimeOptions(given)) {
-        const time = parseTimeFilter(`--${flag}`, text, now);
+      // The flags are first read one by one, so that an error names its flag.
+      const typed = getTimeOptions(given).map(
+        ([flag, text]) => [flag, text, parseTimeFilter(`--${flag}`, text, now)] as const,
+      );
+      const ranges = parseTimeFilters(
+        Object.fromEntries(typed.map(([flag, text]) => [toKey(flag), text])),
+        now,
+      );
+      for (const [flag, text, alone] of typed) {
+        const time = ranges[toKey(flag)] ?? alone;
         instants[flag] = time.toISOString();
         if (given["json"] !== true || parseRelativeTime(text, now) !== undefined)
           notes.push(`--${flag}: jobs ${MEANING_BY_FLAG[flag]} ${formatUtc(time)}\n`);

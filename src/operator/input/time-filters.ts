@@ -12,6 +12,11 @@ import {
 export const TIME_FILTER_KEYS = ["since", "until", "enqueuedSince", "enqueuedUntil"] as const;
 export type TimeFilterKey = (typeof TIME_FILTER_KEYS)[number];
 
+const RANGES = [
+  ["since", "until"],
+  ["enqueuedSince", "enqueuedUntil"],
+] as const;
+
 /** Even as days, this many give a date that JavaScript and PostgreSQL accept. */
 const MAX_AGO = 99_999;
 const TIME_OF_DAY_PATTERN = new RegExp(
@@ -32,12 +37,18 @@ export function parseRelativeTime(
   const ago = parseTimeSpan(text.trim().replace(/ ago$/, ""));
   if (ago !== undefined && ago.unit !== MILLISECOND && ago.amount <= MAX_AGO)
     return new Date(nowMs - ago.amount * ago.unit.ms);
+  return listClockTimes(text, now, clock).findLast((time) => time <= now);
+}
+
+/** The instants on the days around `near` that have this time of day. Empty for any other text. */
+function listClockTimes(text: string, near: Date, clock: ReadClock = Number): readonly Date[] {
   const seconds = parseTimeOfDay(text.trim());
-  if (seconds === undefined) return undefined;
+  if (seconds === undefined) return [];
   const read = /^[\d:\s]+$/.test(text) ? clock : Number;
-  // In any time zone, the latest such time is on one of these days of UTC.
-  const days = [-2, -1, 0, 1].map((day) => new Date(nowMs).setUTCHours(day * 24, 0, seconds));
-  return new Date(Math.max(...days.map((ms) => read(ms)).filter((ms) => ms <= nowMs)));
+  // In any time zone, the previous and the next such time are on these days of UTC.
+  return [-2, -1, 0, 1, 2].map(
+    (day) => new Date(read(new Date(near).setUTCHours(day * 24, 0, seconds, 0))),
+  );
 }
 
 /** Returns the seconds since midnight in UTC, which an offset can move into another day. */
@@ -70,12 +81,42 @@ export function parseTimeFilter(
   );
 }
 
-/** Parses the time filters that are set. */
+/**
+ * Parses the time filters that are set. If a range has both ends, a time of day lies beside the
+ * other end: `until` is the first such time after `since`, and `since` the last before `until`.
+ *
+ * @throws {QueueError} `INVALID_OPTION` if a time is invalid.
+ */
 export function parseTimeFilters(
   texts: { readonly [K in TimeFilterKey]?: string | undefined },
+  now = new Date(),
+  clock?: ReadClock,
 ): Partial<Record<TimeFilterKey, Date>> {
   const times: Partial<Record<TimeFilterKey, Date>> = {};
   for (const key of TIME_FILTER_KEYS)
-    if (texts[key] !== undefined) times[key] = parseTimeFilter(key, texts[key]);
+    if (texts[key] !== undefined) times[key] = parseTimeFilter(key, texts[key], now, clock);
+  for (const [start, end] of RANGES) {
+    const { [start]: since, [end]: until } = times;
+    if (since && until)
+      [times[start], times[end]] = joinEnds(
+        [since, String(texts[start])],
+        [until, String(texts[end])],
+        clock,
+      );
+  }
   return times;
+}
+
+type End = readonly [alone: Date, text: string];
+
+function joinEnds(
+  [since, sinceText]: End,
+  [until, untilText]: End,
+  clock?: ReadClock,
+): [Date, Date] {
+  // An age, such as 7d, names no day, so it leaves a later end where it is.
+  if (since < until && !/^\s*\d{4}-/.test(sinceText)) return [since, until];
+  const next = listClockTimes(untilText, since, clock).find((time) => time > since);
+  if (next !== undefined) return [since, next];
+  return [listClockTimes(sinceText, until, clock).findLast((time) => time < until) ?? since, until];
 }

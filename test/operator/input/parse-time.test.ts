@@ -1,7 +1,7 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
 import { parseTimestamp } from "../../../src/operator/input/parse-timestamp.js";
-import { parseTimeFilter } from "../../../src/operator/input/time-filters.js";
+import { parseTimeFilter, parseTimeFilters } from "../../../src/operator/input/time-filters.js";
 
 test.each([
   ["2026-11-01", "2026-11-01T00:00Z"],
@@ -104,3 +104,27 @@ test.each(["02:00-03:00", "14:10-14:30", "14:10+25:00", "14:10+01:00Z"])(
     expect(() => parseTimeFilter("since", text)).toThrow("02:00-0500");
   },
 );
+
+test.each([
+  ["18:00", "19:00", "2027-01-08T18:00Z", "2027-01-08T19:00Z"],
+  ["19:00", "20:00", "2027-01-07T19:00Z", "2027-01-07T20:00Z"],
+  ["23:00", "01:00", "2027-01-07T23:00Z", "2027-01-08T01:00Z"],
+  ["18:00", "01:00", "2027-01-08T18:00Z", "2027-01-09T01:00Z"],
+  ["2027-01-06 14:00", "15:00", "2027-01-06T14:00Z", "2027-01-06T15:00Z"],
+  ["2027-01-06 23:00", "01:00+01:00", "2027-01-06T23:00Z", "2027-01-07T00:00Z"],
+  ["2027-02-01", "15:00", "2027-02-01T00:00Z", "2027-02-01T15:00Z"],
+  ["14:00", "2027-01-06 15:00", "2027-01-06T14:00Z", "2027-01-06T15:00Z"],
+  ["14:00", "2027-02-01", "2027-01-08T14:00Z", "2027-02-01T00:00Z"],
+  ["7d", "02:00", "2027-01-01T18:39Z", "2027-01-08T02:00Z"],
+  ["2h", "19:00", "2027-01-08T16:39Z", "2027-01-08T19:00Z"],
+  ["2027-01-07", "2027-01-06", "2027-01-07T00:00Z", "2027-01-06T00:00Z"],
+])("at 18:39, since %s until %s is %s to %s", (since, until, start, end) => {
+  const texts = { since, until, enqueuedSince: since, enqueuedUntil: until };
+  const [from, to] = [new Date(start), new Date(end)];
+  expect(parseTimeFilters(texts, new Date("2027-01-08T18:39Z"))).toEqual({
+    since: from,
+    until: to,
+    enqueuedSince: from,
+    enqueuedUntil: to,
+  });
+});
