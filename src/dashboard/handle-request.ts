@@ -26,6 +26,7 @@ import { sendForm } from "./forms/send-form.js";
 import { isJobList, pinRelativeTimes, withFilterForm } from "./jobs/filter-form.js";
 import { jobsPage, recentJobsPage } from "./jobs/jobs-page.js";
 import { isMentionsPage, mentionsPage } from "./jobs/mentions-section.js";
+import { searchListUrl } from "./jobs/read-search.js";
 import { searchPage } from "./jobs/search-page.js";
 import { addLimitForm } from "./limits/limit-forms.js";
 import { limitsPage } from "./limits/limits-page.js";
@@ -69,7 +70,6 @@ export async function handleRequest(
     mayAct,
     app: deps.app,
     defined: deps.defined,
-    searchText: query.get("q"),
     hasDefinitions: deps.definitions.size > 0,
     isPosted: request.method === "POST",
   };
@@ -193,7 +193,7 @@ function checkAccess(
 
 /** Which jobs match would reveal their payloads, one guess at a time. */
 const searchesPayloads = (request: PageRequest): boolean =>
-  isMentionsPage(request) || getQueryParam(request.query, "where") !== undefined;
+  getQueryParam(request.query, "where") !== undefined;
 
 const INVALID_JOB_ID_PAGE = messagePage(404, "Job not found", "A job id is a positive integer.");
 
@@ -219,12 +219,12 @@ const PAGES = {
 } as const;
 
 async function renderRoute(request: PageRequest, route: Route): Promise<Page | Response> {
-  const isSearch = isJobList(request) && request.query.has("q");
-  if (!isSearch && pinRelativeTimes(request)) return redirect(`?${request.query.toString()}`);
+  if (isJobList(request) && request.query.has("q")) return redirect(searchListUrl(request));
+  if (pinRelativeTimes(request)) return redirect(`?${request.query.toString()}`);
   if (route.page === "job") return jobPage(request, parseJobId(route.id));
   if (isMentionsPage(request)) return mentionsPage(request);
   if (isFormName(route.page)) return showForm(FORMS[route.page](request));
-  const page = await PAGES[isSearch ? "search" : route.page](request);
+  const page = await PAGES[route.page](request);
   return typeof page === "string" ? redirect(page) : page;
 }
 

@@ -1,13 +1,7 @@
 /** The types of requests, pages and links, and the parsing of query parameters. */
 
 import type { ProblemRules } from "../admin/alarms/incident.js";
-import type {
-  ActivityPeriod,
-  ByTags,
-  JobPhase,
-  JobSelection,
-  StateFilters,
-} from "../admin/index.js";
+import type { ActivityPeriod } from "../admin/index.js";
 import { findStatus, getImpliedStatus } from "../admin/jobs/state-filters.js";
 import type { PgExecutor } from "../db/executor.js";
 import type { TableNames } from "../db/table-names.js";
@@ -20,9 +14,10 @@ import { type QueueError, usageError } from "../errors.js";
 import { formatUtc } from "../feature-admin/format.js";
 import type { ActionReporter } from "../feature-admin/report-action.js";
 import type { ValidSchedule } from "../features/schedules/define.js";
-import { parseTagPairs } from "../operator/input/tag-pairs.js";
-import { parseTimeFilters, TIME_FILTER_KEYS } from "../operator/input/time-filters.js";
+import { parseTimeFilters } from "../operator/input/time-filters.js";
 import type { AdminScope } from "../operator/scope.js";
+import type { JobFilters } from "../operator/search/filters.js";
+import { FILTER_NAMES } from "../operator/search/filters.js";
 import { JOB_STATES, type JobState } from "../row/types.js";
 import type { Markup } from "./ui/html.js";
 
@@ -97,6 +92,8 @@ export interface Page {
   readonly content: Markup;
   /** The navigation beside a list. A live refresh leaves it as it is. */
   readonly sidebar?: Markup;
+  /** Whether it has its own search field, in place of the header's. */
+  readonly hasSearchField?: boolean;
   /** Set by a list whose filter matches something. */
   readonly hasJobs?: boolean;
 }
@@ -109,41 +106,13 @@ export type Route =
   | { readonly page: "job"; readonly id: number };
 
 /** The query parameters of the job list. */
-export interface JobsQuery {
-  /** May be omitted when filtering by tag, to list jobs in any state. */
-  readonly status?: JobState | undefined;
-  /** Lists only jobs with this tag, written as name=value, such as "tenant=acme". */
-  readonly tag?: string | undefined;
-  readonly queue?: string | undefined;
-  readonly name?: string | undefined;
-  readonly limitKey?: string | undefined;
-  readonly retrying?: "true" | "false" | undefined;
-  readonly phase?: JobPhase | undefined;
-  /** The time range, as the operator typed it. */
-  readonly since?: string | undefined;
-  readonly until?: string | undefined;
-  readonly enqueuedSince?: string | undefined;
-  readonly enqueuedUntil?: string | undefined;
-  /** Conditions on the payload, such as "customer.id=42". */
-  readonly where?: string | undefined;
-  /** The id of a job. Selects the others with its ordering key. */
-  readonly behind?: string | undefined;
-  /** Selects the failed or retrying jobs in one error group. */
-  readonly error?: string | undefined;
+export interface JobsQuery extends JobFilters {
   /** Whether to count every matching job, which may take a second. */
   readonly count?: "all" | undefined;
   /** The number of error groups to skip. Without it, a list has only a summary of them. */
   readonly groups?: string | undefined;
   readonly after?: string | undefined;
 }
-
-/** The parameters that narrow a list of one state, in the order in which links have them. */
-export const FILTER_NAMES = [
-  ...(["tag", "queue", "name", "limitKey", "error", "retrying", "phase"] as const),
-  ...TIME_FILTER_KEYS,
-  ...(["where", "behind"] as const),
-];
-export type FilterName = (typeof FILTER_NAMES)[number];
 
 /** The query parameters of the activity page. `queue` and `name` together select one job name. */
 export interface ActivityQuery {
@@ -182,28 +151,10 @@ export function parseJobsQuery(query: URLSearchParams): JobsQuery {
   const status = parseStatus(query);
   if (status === undefined && getQueryParam(query, "status") !== undefined)
     throw invalidParamError(query, "status", JOB_STATES);
-  const retrying = getQueryParam(query, "retrying");
-  if (retrying !== undefined && retrying !== "true" && retrying !== "false")
-    throw invalidParamError(query, "retrying", ["true", "false"]);
-  // The admin layer validates the other filters.
+  // The other filters are validated where they are applied.
   const filters = FILTER_NAMES.map((name) => [name, getQueryParam(query, name)]);
   return { status, ...Object.fromEntries(filters) };
 }
-
-/** @throws {QueueError} `INVALID_OPTION` if a time is invalid. */
-export const toStateFilters = ({
-  retrying,
-  phase,
-  where,
-  behind,
-  ...range
-}: JobsQuery): StateFilters => ({
-  retrying: retrying && retrying === "true",
-  phase,
-  where,
-  behind: behind === undefined ? undefined : parseJobId(behind),
-  ...parseTimeFilters(range),
-});
 
 /** The filters that list exactly the jobs behind each figure of the overview. */
 export const COUNTED_JOBS = {
@@ -252,27 +203,6 @@ export function describeFilter(query: JobsQuery): string {
   ]
     .filter(Boolean)
     .join(" ");
-}
-
-/**
- * Converts the job list's query parameters to a filter for the admin API.
- *
- * @throws {QueueError} `INVALID_OPTION` if the tag is not of the form name=value.
- */
-export function toJobSelection(query: JobsQuery): JobSelection | ByTags {
-  const { status, tag, queue, name, error, limitKey } = query;
-  if (tag !== undefined && limitKey !== undefined)
-    throw usageError("A list cannot filter by both a tag and a limit key. Remove one of them.");
-  const rest = {
-    queue,
-    name,
-    error,
-    ...toStateFilters(query),
-    ...(limitKey !== undefined && { limitKey }),
-  };
-  return tag === undefined
-    ? { status: status ?? "failed", ...rest }
-    : { tags: parseTagPairs([tag]), status, ...rest };
 }
 
 /** The state that a list's query names, or that one of its filters implies. */

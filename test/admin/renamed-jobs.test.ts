@@ -128,7 +128,7 @@ describe.each([
     "/jobs?status=failed&queue=default&name=",
     "/jobs?status=failed&tag=team%3Da&name=",
     "/recent?status=done&name=",
-    "/search?q=done+name:",
+    "/search?q=status:done+name:",
   ])("selects the jobs and the counts of %s", async (path) => {
     const page = await open(path + name);
     const { length } = expected;

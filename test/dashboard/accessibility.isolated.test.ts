@@ -54,7 +54,7 @@ const PATHS = [
   "/recent",
   "/jobs?status=failed",
   "/jobs?status=queued",
-  "/jobs?status=failed&q=report+customer%3Dacme+items.0.sku%3DA7",
+  "/jobs?status=failed&q=name:report+tag:customer%3Dacme+payload:items.0.sku%3DA7",
   "/search?q=invoice-1",
   "/jobs/1",
   "/jobs/6",

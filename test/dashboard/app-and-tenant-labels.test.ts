@@ -7,6 +7,7 @@ import { addTenantPrefix, splitTenantPrefix } from "../../src/define/tenant.js";
 import { openFixture } from "../support/fixture.js";
 import { keyAtLimitSql } from "../support/key-at-limit.js";
 import { browse, crawl } from "./fixture.js";
+import { search } from "./search/results.js";
 
 const fixture = await openFixture();
 afterEach(() => fixture.clear());
@@ -61,7 +62,7 @@ test("the search finds jobs by their tenant, limit key or tag value, but not by 
     await queue.enqueueNow(fixture.db, "plain", undefined, { context, idempotencyKey: "7" });
   }
   const count = async (text: string, options = {}) =>
-    (await browse(fixture, options).get(`/search?q=${text}`)).body.split('<tr id="job-').length - 1;
+    (await search(browse(fixture, options), text)).length;
   expect(await count("acme", { queue })).toBe(3);
   expect(await count("secret", { queue })).toBe(0);
   await fixture.rows(`insert into queue_jobs (queue, name, payload, tags, fair_key)
@@ -124,7 +125,7 @@ test("every page shows a key without its prefix, and with its tenant", async () 
   ].filter(({ text }) => text.includes("INV-7"));
   expect(pages.length).toBeGreaterThan(6);
   for (const { text } of pages) {
-    expect(text).not.toContain("tenant:");
+    expect(text).not.toContain("tenant:&quot;");
     expect(text).toMatch(/INV-7.*acme/);
   }
 });

@@ -305,7 +305,11 @@ test.skipIf(chromiumPath === undefined)(
   async () => {
     await insertWordyJobs();
     const page = await openPage("/schedules");
-    for (const path of ["/jobs?status=failed&q=acme+since:2h", "/jobs?status=queued", "/recent"]) {
+    for (const path of [
+      "/jobs?status=failed&q=tenant:acme+since:2h",
+      "/jobs?status=queued",
+      "/recent",
+    ]) {
       await page.setViewportSize({ width: 1366, height: 768 });
       await page.goto(origin + path);
       const spare = await page.evaluate(`
@@ -330,10 +334,10 @@ test.skipIf(chromiumPath === undefined)(
     await insertWordyJobs();
     await insertFinished(fixture, "failed", 2);
     const page = await openPage("/jobs", { javaScriptEnabled: false });
-    await page.getByLabel("Search jobs").fill("acme");
+    await page.getByLabel("Search jobs").fill("status:failed tenant:acme");
     await page.keyboard.press("Enter");
     await page.getByText("All matching (15)").waitFor();
-    await page.getByRole("link", { name: "Remove filter: Tag tenant=acme" }).click();
+    await page.getByRole("link", { name: "tenant:acme" }).click();
     expect(await page.locator(".total").textContent()).toContain("17 in total");
     await page.close();
   },

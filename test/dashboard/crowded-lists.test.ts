@@ -22,7 +22,7 @@ test("a search goes on after a recent match, and no refresh repeats it", async (
       select 'default', '${name}', '{"to":"${name}"}' from generate_series(1, ${count})`);
   const clock = vi.spyOn(performance, "now").mockReturnValue(performance.now());
   onTestFinished(() => clock.mockRestore());
-  for (const path of ["/recent?where=to=mail", "/recent?name=mail&typed=mail"]) {
+  for (const path of ["/recent?where=to=mail", "/recent?name=mail"]) {
     const page = await browser.get(path);
     expect(countRows(page)).toBe(50);
     expect(page.body).toContain('data-live="0"');

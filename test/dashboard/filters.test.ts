@@ -46,12 +46,16 @@ test("rejects an unknown status or period, and changes no jobs", async () => {
 
 test.each([
   ["name=Report", "name:report", "name=report"],
-  ["name=reprot&since=2020-01-01", "name:report", "name=report&amp;since=2020-01-01"],
-  ["name=mail&queue=Mails", "name:mail queue:mails", "name=mail&amp;queue=mails"],
+  [
+    "name=reprot&since=2020-01-01",
+    "name:report",
+    "name=report&amp;since=2020-01-01+00%3A00%3A00+UTC",
+  ],
+  ["name=mail&queue=Mails", "queue:mails name:mail", "queue=mails&amp;name=mail"],
 ])("the empty list %s suggests %s", async (query, text, link) => {
   const page = await browse(fixture).get(`/jobs?status=failed&${query}`);
-  expect(page.text).toContain(`Did you mean ${text}`);
-  expect(page.body).toContain(`/jobs?status=failed&amp;${link}&amp;typed=`);
+  expect(page.text).toContain(`Did you mean status:failed ${text}`);
+  expect(page.body).toContain(`/jobs?status=failed&amp;${link}"`);
 });
 
 test("links and bulk actions preserve a trailing space in a queue name", async () => {

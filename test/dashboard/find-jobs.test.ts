@@ -51,7 +51,7 @@ test("the dashboard shows the instants, and keeps them until the confirmation", 
     const location = opened.headers.get("location");
     const { text } = location === null ? opened : await browser.get(resolveLink(list, location));
     expect(text).toMatch(
-      /Payload plan=pro .* since 2020-01-01 02:00:00 UTC .* until 2020-01-01 02:40:00 UTC/,
+      /Since:&quot;2020-01-01 02:00:00 UTC.*Until:&quot;2020-01-01 02:40:00 UTC.* payload:plan=pro/,
     );
     expect(new Set(text.match(/older|first|free|last|newer/g))).toEqual(new Set(["first", "last"]));
   }

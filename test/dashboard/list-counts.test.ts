@@ -34,8 +34,8 @@ async function open(path: string, showPayloads = true): Promise<PageResponse> {
 const readTotal = ({ body }: PageResponse) => /([\d,+]+) in total/.exec(body)?.[1];
 const readChips = ({ body }: PageResponse) =>
   Array.from(
-    body.matchAll(/class="chip" href="([^"]*)".*?<\/span>(.*?)<bdi>(.*?)<\/bdi>/g),
-    ([, href = "", label, value]) => ({ href, text: `${label}${value}` }),
+    body.matchAll(/class="chip" href="([^"]*)".*?<bdi>(.*?)<\/bdi>/g),
+    ([, href = "", text]) => ({ href, text }),
   );
 const chipTexts = (page: PageResponse): string[] => readChips(page).map(({ text }) => text);
 
@@ -94,28 +94,26 @@ test("the last page is not taken for the total", async () => {
 });
 
 test.each([
-  ["/search?q=a=1", ["Payload a=1"]],
-  ["/search?q=a=1, b=2", ["Payload a=1", "Payload b=2"]],
-  ["/search?q=payload.a=1", ["Payload a=1"]],
-  ["/search?q=failed mail acme", ["Name mail", "Tag tenant=acme"]],
+  ["/search?q=payload.a=1", ["payload:a=1"]],
+  ["/search?q=payload:a=1 payload:b=2", ["payload:a=1", "payload:b=2"]],
+  ["/search?q=name:mail acme status:failed", ["status:failed", "name:mail"]],
   [
-    "/jobs?status=failed&where=a=1&tag=tenant=beta&q=acme b=2",
-    ["Tag tenant=acme", "Payload a=1", "Payload b=2"],
+    "/jobs?status=failed&where=a=1&q=tenant:acme payload:b=2",
+    ["status:failed", "tenant:acme", "payload:a=1", "payload:b=2"],
   ],
-  ["/jobs?status=queued&phase=due&q=failed mails", ["Queue mails"]],
-  ["/jobs?status=failed&name=mail&q=1", []],
+  ["/recent?name=report&q=1", ["name:report"]],
 ])("%s finds jobs, with the chips %j", async (path, chips) => {
   const page = await open(path);
   expect(chipTexts(page)).toEqual(chips);
   expect(page.body).toContain('<tr id="job-');
 });
 
-test.each(["q=acme beta", "q=mail report", "tag=tenant=acme&q=tag:a=1", "limitKey=a&q=acme"])(
+test.each(["q=name:mail name:report", "tag=tenant=acme&q=tag:a=1", "limitKey=a&q=tenant:acme"])(
   "refuses %s instead of dropping a filter",
   async (query) => {
     expect(await open(`/recent?${query}`)).toMatchObject({
-      status: 200,
-      text: expect.stringMatching(/^Search for.*cannot be used as a filter.*Remove/),
+      status: 400,
+      text: expect.stringContaining("Remove"),
     });
   },
 );
@@ -123,27 +121,20 @@ test.each(["q=acme beta", "q=mail report", "tag=tenant=acme&q=tag:a=1", "limitKe
 test.each([
   [
     "status=failed&name=<i>&queue=b&tag=c=d&where=e=1 f=2&error=ab&since=2020-01-01&until=2020-01-02",
-    8,
+    9,
   ],
   [
     "status=queued&limitKey=a&phase=due&retrying=false&enqueuedSince=2020-01-01&enqueuedUntil=2020-01-02",
-    5,
+    6,
   ],
-])("each chip of %s removes only its own filter", async (query, count) => {
+])("each chip after the state of %s removes only its own filter", async (query, count) => {
   const page = await open(`/jobs?${query}`);
   expect(page.body).not.toContain("<i>");
   expect(chipTexts(page)).toHaveLength(count);
-  for (const [index, { href }] of readChips(page).entries())
+  for (const [index, { href }] of [...readChips(page).entries()].slice(1))
     expect(chipTexts(await open(resolveLink("/jobs", href)))).toEqual(
       chipTexts(page).toSpliced(index, 1),
     );
-});
-
-test.each(["/search?", "/recent?"])("%s looks up status:paid as a key", async (path) => {
-  expect(await open(`${path}q=status:paid`)).toMatchObject({
-    status: 200,
-    text: expect.stringContaining("Looked up as"),
-  });
 });
 
 test.each([
@@ -153,16 +144,15 @@ test.each([
   "since:1h until:2h",
   "tag:vip",
   "tag:=a",
-  "a..b=1",
-  "acme beta",
-  "limitKey:a acme",
-  "failed phase:due",
+  "payload:a..b=1",
+  "behind:x",
+  "status:failed phase:due",
   `name:${"n".repeat(1_500)}`,
 ])("text that is an invalid filter can still be looked up (%#)", async (text) => {
   for (const path of ["/search", "/recent"])
     expect(await open(`${path}?q=${text}`)).toMatchObject({
-      status: 200,
-      text: expect.stringMatching(/No exact match.*cannot be used as a filter/),
+      status: 400,
+      text: expect.stringContaining("Search for it as text"),
     });
 });
 
@@ -171,10 +161,10 @@ test.each(["/search?", "/recent?count=all&"])(
   async (path) => {
     const guess = await open(`${path}q=b=2`, false);
     expect(guess.text).toContain("Payloads are hidden");
-    expect(readTotal(guess)).toBe("0");
+    expect(guess.body).not.toContain('<tr id="job-');
     const explicit = await open(`${path}q=payload.b=2`, false);
     expect(explicit).toMatchObject({
-      status: 200,
+      status: 400,
       text: expect.stringContaining("Payloads are hidden"),
     });
     expect(explicit.body).not.toContain('<tr id="job-');

@@ -90,8 +90,8 @@ test.each(["seen=x&back=", "seen=-1&back=x", "seen=1e9&back=1"])(
 );
 
 test.each([
-  ["/search?q=retrying", "Retrying jobs", "Group by error", "cancel:all"],
-  ["/recent?q=retrying+mail", "Retrying jobs", "Group by error", "cancel:all"],
+  ["/search?q=retrying:true", "Retrying jobs", "Group by error", "cancel:all"],
+  ["/recent?q=retrying:true+name:mail", "Retrying jobs", "Group by error", "cancel:all"],
   ["/recent?retrying=true&before=9", "Retrying jobs", "Group by error", "run-now:all"],
   ["/recent?retrying=true&tag=tenant=acme", "Retrying jobs", "Error groups", "cancel:all"],
   ["/search?q=phase:due", "Due jobs", "Tenants with the most", "cancel:all"],

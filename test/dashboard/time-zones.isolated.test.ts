@@ -90,12 +90,12 @@ describe.skipIf(chromiumPath === undefined)("in Chromium", () => {
     await page.getByLabel("Enqueued since (UTC)").fill("2020-01-04 20:00");
     await page.keyboard.press("Enter");
     await page.waitForURL(/enqueuedSince/);
-    expect(await text()).toContain("Enqueued since 2020-01-04 20:00:00 UTC");
+    expect(await text()).toContain('enqueuedSince:"2020-01-04 20:00:00 UTC"');
   });
 
   test("a filter keeps the instant of a URL, and reads a typed time in the zone", async () => {
     const { page, text } = await open("Europe/Berlin", "/jobs?since=2020-01-04+19:00:00.5");
-    expect(await text()).toContain("since 2020-01-04 20:00:00 +01:00");
+    expect(await text()).toContain('since:"2020-01-04 20:00:00.500 +01:00"');
     await page.getByText("Filters").click();
     await page.getByLabel("Enqueued until (Berlin)").fill("2020-07-01 02:00");
     await page.getByLabel("Enqueued since (Berlin)").fill("soon");
@@ -118,7 +118,7 @@ describe.skipIf(chromiumPath === undefined)("in Chromium", () => {
     await page.keyboard.press("Enter");
     await page.waitForURL(/name=Report/);
     expect(since()).toBe("2020-01-04 18:30:00 UTC");
-    await page.getByRole("link", { name: "name:report since:2020-01-05" }).click();
+    await page.getByRole("link", { name: /^name:report since:/ }).click();
     await page.waitForURL(/name=report/);
     expect(since()).toBe("2020-01-04 18:30:00 UTC");
   });
@@ -178,7 +178,18 @@ describe.skipIf(chromiumPath === undefined)("in Chromium", () => {
       for (const text of [shown, shown.slice(0, 16)]) {
         await page.getByLabel("Search all jobs").fill(text);
         await Promise.all([page.waitForEvent("load"), page.keyboard.press("Enter")]);
+        await page.getByRole("link", { name: /^enqueuedSince/ }).click();
+        await page.waitForURL(/enqueuedSince/);
         expect(await page.locator("[id^=job-] a small").allInnerTexts()).toEqual(["#1"]);
+
+        // The chips show the zone's times, and mean the same when they are pasted back.
+        const [list, chips] = [page.url(), await page.locator(".chip").allInnerTexts()];
+        expect(chips.join()).not.toContain("UTC");
+        await page.goto("/");
+        await page.getByLabel("Search all jobs").fill(chips.join(" "));
+        await Promise.all([page.waitForEvent("load"), page.keyboard.press("Enter")]);
+        expect(page.url()).toBe(list);
+        await page.goto("/");
       }
     },
   );

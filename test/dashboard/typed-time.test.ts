@@ -3,7 +3,8 @@ import { expect, onTestFinished, test, vi } from "vitest";
 import { clockOf } from "../../src/dashboard/ui/typed-time.js";
 import { parseTimeFilter } from "../../src/operator/input/time-filters.js";
 import { openFixture } from "../support/fixture.js";
-import { browse, resolveLink } from "./fixture.js";
+import { browse } from "./fixture.js";
+import { open, readChips } from "./search/results.js";
 
 /** Berlin's clocks went forward at 01:00 UTC on this day. */
 const NOW = new Date("2030-03-31T20:00Z");
@@ -78,15 +79,15 @@ test("a search checks a range in the zone in which it was typed", async () => {
   onTestFinished(() => void vi.useRealTimers());
   const { get } = browse(fixture);
   for (const path of [
-    "/search?q=failed since:14:00 until:16:00&zone=Europe/Berlin",
-    "/search?q=failed since:14:00 until:16:00&offsets=60",
+    "/search?q=status:failed since:14:00 until:16:00&zone=Europe/Berlin",
+    "/search?q=status:failed since:14:00 until:16:00&offsets=60",
+    "/jobs?status=failed&since=2030-01-05 22:00&until=00:00&offsets=540",
     "/jobs?status=failed&since=2030-01-05 22:00&q=until:9m&offsets=540",
   ]) {
-    const list = resolveLink(path, (await get(path)).headers.get("location") ?? "");
-    const pinned = new URLSearchParams((await get(list)).headers.get("location") ?? "");
-    expect([pinned.get("since"), pinned.get("until")], path).toEqual([
-      "2030-01-05 13:00:00 UTC",
-      "2030-01-05 15:00:00 UTC",
+    expect(readChips(await open(browse(fixture), path)), path).toEqual([
+      "status:failed",
+      'since:"2030-01-05 13:00:00 UTC"',
+      'until:"2030-01-05 15:00:00 UTC"',
     ]);
   }
   for (const offsets of ["x", "60@1", "1e9", "60,"])

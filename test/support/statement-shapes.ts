@@ -78,6 +78,8 @@ export const STATEMENT_SHAPES: Readonly<Record<string, readonly unknown[]>> = {
   LIST_READY_WAITS: BOOLEANS,
   SEARCH_KEYS: [idempotencyIndex("processedKeys"), ORDERING_INDEXES[0]],
   LEASE_LATE_JOBS: ["start_by", "finish_by"],
+  FILTER_JOBS: BOOLEANS,
+  SCAN_JOBS: BOOLEANS,
   FIND_LATEST_RUNS: ["schedules", "userSchedules"],
   FIND_RECORDS_BY_ID: ["processedKeys", "journal"],
   LOOK_AT_JOBS: BOOLEANS.map((reads) => ({

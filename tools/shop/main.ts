@@ -25,7 +25,7 @@ Fills a database with a shop's jobs, and serves its dashboard on this machine un
   --live        Run the workers, and place an order every three seconds
   --port N      The dashboard's port (default: any free one)
 
-Try the searches 8812, ORD-8812, pat@example.com and "failed acme since:4h".
+Try the searches 8812, ORD-8812, pat@example.com and "tenant:acme status:failed since:4h".
 `;
 
 const print = (text: string): void => void process.stdout.write(`${text}\n`);

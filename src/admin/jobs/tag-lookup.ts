@@ -160,7 +160,10 @@ const anyOfArraySql = (list: string): string => `any((select ${list}::text::text
 const STATES_PARAM_SQL = anyOfArraySql("$states");
 
 /** Such a filter has its own statements, since only it needs a grant on the steps table. */
-const hasRetryError = ({ retrying, errorHash }: TagLookupRequest): boolean =>
+export const hasRetryError = ({
+  retrying,
+  errorHash,
+}: Pick<TagLookupRequest, "retrying" | "errorHash">): boolean =>
   retrying === true && errorHash !== null;
 
 export const jobFilterSql = (

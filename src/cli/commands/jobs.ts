@@ -17,8 +17,9 @@ import type { ScannedJobPage } from "../../operator/lists/fill-page.js";
 import { addPreviews, readJobList } from "../../operator/lists/job-list.js";
 import type { ListFilter } from "../../operator/lists/list-counts.js";
 import { describeRemovedJob } from "../../operator/search/find-jobs.js";
+import { parseSearch } from "../../operator/search/grammar.js";
 import type { Mention } from "../../operator/search/mention-matcher.js";
-import { findMentions, parseMentionQuery } from "../../operator/search/mentions.js";
+import { findMentions } from "../../operator/search/mentions.js";
 import { formatPreciseDuration, formatTags } from "../../operator/text/format.js";
 import { hidePayloads } from "../../operator/text/hidden-data.js";
 import { JOB_STATES, type JobState } from "../../row/types.js";
@@ -75,7 +76,10 @@ type PageOptionValues = OptionValues<typeof PAGE_OPTIONS & typeof PAYLOAD_OPTION
 
 /** Only `jobs` has it: a loose match must never select the jobs that a command changes. */
 const MENTIONS_OPTION = {
-  mentions: stringOption("text", "Search payloads for these whole words, ignoring case"),
+  mentions: stringOption(
+    "text",
+    "Search payloads, keys, tags and errors for these words, ignoring case",
+  ),
 };
 const MENTIONS_BUDGET_MS = 10_000;
 const SELECTING_OPTIONS = { ...FILTER_OPTIONS, ...INCIDENT_OPTIONS, ...keyOptions, ...tagOption };
@@ -184,12 +188,15 @@ async function listMentions(
 ): Promise<CommandResult> {
   const other = Object.keys(SELECTING_OPTIONS).find((flag) => flag !== "name" && flag in options);
   if (other !== undefined)
-    throw new UsageError(`--mentions cannot be combined with --${other}, only with --name.`);
-  const { text, values, name = options.name } = parseMentionQuery(typed, {});
+    throw new UsageError(
+      `--mentions cannot be combined with --${other}. Put filters in its text, as in --mentions "status:failed 8812".`,
+    );
+  const { text, filters: typedFilters } = parseSearch(typed);
+  const filters = { name: options.name, ...typedFilters };
   const limit = parseIntegerOption("--limit", options.limit) ?? 20;
   checkInteger("--limit", limit, 1, 1_000);
   const before = parseIntegerOption("--after", options.after) ?? Number.MAX_SAFE_INTEGER;
-  const request = { text, values, name, before, limit, budgetMs: MENTIONS_BUDGET_MS };
+  const request = { text, filters, hasPayloads: true, before, limit, budgetMs: MENTIONS_BUDGET_MS };
   const { admin, jobs: definitions, readTransaction } = await open();
   return readTransaction(async (tx, { now }) => {
     const { jobs, reached } = await findMentions({ admin, db: tx, tables }, definitions, request);

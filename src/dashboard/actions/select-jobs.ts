@@ -10,6 +10,7 @@ import {
   planChange,
   planUnseen,
 } from "../../operator/bulk/plan.js";
+import { toJobSelection } from "../../operator/search/filters.js";
 import {
   getQueryParam,
   type JobsQuery,
@@ -17,7 +18,6 @@ import {
   type PageRequest,
   parseJobsQuery,
   type Route,
-  toJobSelection,
 } from "../request.js";
 import { encodeResults } from "../ui/layout.js";
 import {

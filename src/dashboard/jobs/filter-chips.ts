@@ -1,49 +1,50 @@
-/** Shows a list's active filters, and how a search was understood. */
-import { splitPayloadConditions } from "../../admin/jobs/payload-filters.js";
-import { parseTimeFilters, type TimeFilterKey } from "../../operator/input/time-filters.js";
-import type { FilterName, JobsQuery, PageRequest } from "../request.js";
+/** Shows the filters of a list or a search as they would be typed, and what else they may mean. */
+import { parseTimeFilters } from "../../operator/input/time-filters.js";
+import {
+  joinTerms,
+  listTerms,
+  printSearch,
+  printTerm,
+  quote,
+  type Search,
+} from "../../operator/search/grammar.js";
+import type { PageRequest } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { timeElement } from "../ui/widgets.js";
-import { timeHeading } from "./job-table.js";
-import { lookupUrl } from "./search-text.js";
+import { joinWithOr, timeElement } from "../ui/widgets.js";
+import { searchUrl } from "./read-search.js";
 
-export const filterLabels = ({ status }: JobsQuery): Readonly<Record<FilterName, string>> => ({
-  name: "Name",
-  queue: "Queue",
-  tag: "Tag",
-  limitKey: "Limit key",
-  where: "Payload",
-  behind: "Behind job",
-  error: "Error group",
-  phase: "Phase",
-  retrying: "Retrying",
-  since: `${timeHeading(status)} since`,
-  until: `${timeHeading(status)} until`,
-  enqueuedSince: "Enqueued since",
-  enqueuedUntil: "Enqueued until",
-});
+/** These select a part of one state, and go when it does. */
+const PARTS_OF_STATE = new Set(["error", "phase", "retrying"]);
 
-/** Renders a link for each filter and payload condition, to the same list without it. */
-export function filterChips(request: PageRequest, selection: JobsQuery): Markup | false {
-  const { paths, query, showPayloads } = request;
-  const chips = Object.entries(filterLabels(selection)).flatMap(([field, label]) => {
-    const text = selection[field as FilterName];
-    if (text === undefined) return [];
-    const at = parseTimeFilters({ [field]: text })[field as TimeFilterKey];
-    return (field === "where" ? splitPayloadConditions(text) : [text]).map((value, index, all) => {
-      const rest = { ...selection, [field]: all.toSpliced(index, 1).join(" ") || undefined };
+/** Renders each filter as a link to the same search without it. */
+export function filterChips(request: PageRequest, { filters, text }: Search): Markup | false {
+  const terms = listTerms(filters);
+  const chips = terms.map((term) => {
+    const [field, value] = term;
+    const rest = terms.filter(([other], index) => {
       // Of the queued jobs, only retrying ones can be filtered by error.
-      if (field === "retrying" && text === "true") rest.error = undefined;
-      return html`<a class="chip" href="${paths.listUrl(rest)}"><span class="unseen">Remove filter: </span>${label} <bdi>${at ? timeElement(at) : value}</bdi></a>`;
+      const isPart =
+        field === "status" ? PARTS_OF_STATE.has(other) : field === "retrying" && other === "error";
+      return terms[index] !== term && !isPart;
     });
+    const [at] = Object.values(parseTimeFilters({ [field]: value }));
+    const typed = printTerm(term);
+    return html`<a class="chip" href="${searchUrl(request, { filters: joinTerms(rest), text })}" title="Remove this filter">\
+<bdi>${at ? timeElement(at, typed) : typed}</bdi></a> `;
   });
-  const typed = query.get("typed");
-  if (chips.length === 0 && typed === null) return false;
-  return html`<div class="chips">${chips}${chips.length > 1 && html`<a href="${paths.listUrl({ status: selection.status })}">Clear all</a>`}
-${
-  typed !== null &&
-  html`<small><code>${typed}</code> was read as a filter.
-${!showPayloads && typed.includes("=") && "Payloads are hidden, and were not searched."}
-<a href="${lookupUrl(request, typed)}">Look it up as a key</a></small>`
-}</div>`;
+  return (
+    chips.length > 0 &&
+    html`<nav class="chips" aria-label="Remove a filter">${chips}${chips.length > 1 && html`<a href="${searchUrl(request, { filters: {}, text })}">Clear all</a>`}</nav>`
+  );
 }
+
+export function didYouMean(request: PageRequest, searches: readonly Search[]): Markup | false {
+  const links = searches.map(
+    (search) => html`<a href="${searchUrl(request, search)}">${printSearch(search)}</a>`,
+  );
+  return links.length > 0 && html`<p class="notice">Did you mean ${joinWithOr(links)}?</p>`;
+}
+
+/** A key or an error may merely look like a filter. */
+export const asTextLink = (request: PageRequest, typed: string): Markup =>
+  html`<a href="${searchUrl(request, { filters: {}, text: quote(typed.trim()) })}">Search for it as text</a>`;

@@ -1,24 +1,25 @@
-/** The form that filters a list of jobs, above the list and again below an error. */
+/** The search field and the fields of the single filters, above a list and again below an error. */
 import { parseStateFilters, STATUS_BY_PHASE } from "../../admin/jobs/state-filters.js";
 import { isQueryCanceled } from "../../db/errors/sql-errors.js";
 import { isQueueError } from "../../errors.js";
 import { TIME_FILTER_KEYS } from "../../operator/input/time-filters.js";
+import { type FilterName, toStateFilters } from "../../operator/search/filters.js";
+import { printTerm } from "../../operator/search/grammar.js";
+import { listKnownTerms } from "../../operator/search/suggest.js";
 import { JOB_STATES } from "../../row/types.js";
 import {
-  type FilterName,
   getQueryParam,
   type JobsQuery,
   type Page,
   type PageRequest,
   parseJobsQuery,
   parseStatus,
-  toStateFilters,
 } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
-import { pinTimes, timeAttribute, timeLabel } from "../ui/typed-time.js";
+import { clockOf, pinTimes, timeAttribute, timeLabel } from "../ui/typed-time.js";
 import { hiddenInput } from "../ui/widgets.js";
-import { filterLabels } from "./filter-chips.js";
-import { lookupUrl, STATE_WORDS } from "./search-text.js";
+import { asTextLink } from "./filter-chips.js";
+import { timeHeading } from "./job-table.js";
 
 export const NARROWING_ADVICE =
   "To search fewer jobs, list one state, and filter by tag or by when they are due or finished.";
@@ -26,14 +27,32 @@ export const NARROWING_ADVICE =
 const options = (id: string, values: readonly string[]): Markup =>
   html`<datalist id="${id}">${values.map((value) => html`<option value="${value}">`)}</datalist>`;
 
-/** What the search fields suggest. A name that could be read as something else gets its prefix. */
-export function searchSuggestions({ names }: PageRequest["defined"]): Markup {
-  const spell = (name: string): string =>
-    /^[a-z][\w.-]*$/i.test(name) ? name : `name:${JSON.stringify(name)}`;
-  return options("suggestions", [...STATE_WORDS, ...names.map(spell)]);
-}
+const filterLabels = ({ status }: JobsQuery): Readonly<Record<FilterName, string>> => ({
+  name: "Name",
+  queue: "Queue",
+  tag: "Tag",
+  limitKey: "Limit key",
+  where: "Payload",
+  behind: "Behind job",
+  error: "Error group",
+  phase: "Phase",
+  retrying: "Retrying",
+  since: `${timeHeading(status)} since`,
+  until: `${timeHeading(status)} until`,
+  enqueuedSince: "Enqueued since",
+  enqueuedUntil: "Enqueued until",
+});
 
-/** One search field. The fields of the single filters are folded away, except below an error. */
+export const searchSuggestions = (defined: PageRequest["defined"]): Markup =>
+  options("suggestions", listKnownTerms(defined).map(printTerm));
+
+/** The field has the whole search, so what it shows is all that applies. A space awaits the next word. */
+export const searchForm = ({ paths }: PageRequest, typed: string): Markup =>
+  html`<form class="finder" role="search" aria-label="Jobs" action="${paths.to({ page: "search" })}" autocomplete="off">
+<input type="search" name="q" value="${typed.replace(/\S$/, "$& ")}" list="suggestions" aria-label="Search jobs" \
+placeholder="An id, a key or any words, and filters such as tenant:acme since:2h"><button>Search</button></form>`;
+
+/** The fields of the single filters. They are folded away, except below an error. */
 export function filterForm(
   { defined, showPayloads, paths, query }: PageRequest,
   selection: JobsQuery,
@@ -48,18 +67,14 @@ export function filterForm(
   const times = TIME_FILTER_KEYS.map((key) =>
     field(key, html`${placeholder}${timeAttribute(query, key)}`, timeLabel(labels[key])),
   );
-  return html`<form class="finder" role="search" aria-label="This list" \
-action="${paths.to({ page: status === undefined ? "recent" : "jobs" })}" autocomplete="off">
+  return html`<details class="filters"${isOpen && html` open`}><summary class="button">Filters</summary>
+<form class="filter" action="${paths.to({ page: status === undefined ? "recent" : "jobs" })}" autocomplete="off">
 ${Object.entries({ status, error, phase, behind, exact: query.get("exact") }).map(([name, value]) => value && hiddenInput(name, value))}
-<div><input type="search" name="q" value="${query.get("q")}" list="suggestions" aria-label="Search jobs" \
-placeholder="Id, key, job name, queue, tenant, tag=value, ${showPayloads && "payload.field=value, "}since:2h"><button>Search</button></div>
-<details${isOpen && html` open`}><summary class="button">Filters</summary><div class="filter">
 ${field("name", html`list="names"`)}${options("names", defined.names)}${field("queue", html`list="queues"`)}${options("queues", defined.queues)}
 ${field("tag", html`placeholder="name=value"`)}${showPayloads && field("where", html`placeholder="customer.id=42"`)}
 ${times}${limitKey !== undefined && field("limitKey")}${retryingField(selection)}
-<p><button>Filter</button> <small>Or search for several at once: <code>failed name:invoice queue:mails tenant=acme since:2h</code></small></p>
-</div></details>
-</form>`;
+<p><button>Filter</button></p>
+</form></details>`;
 }
 
 function retryingField({ status = "queued", retrying, error }: JobsQuery): Markup | false {
@@ -74,41 +89,45 @@ export const isJobList = ({ paths: { route } }: PageRequest): boolean =>
   route?.page === "jobs" || route?.page === "recent";
 
 /**
- * Replaces a list's times with their instants, and returns whether its query changed. Later pages,
- * confirmations and links then mean the same jobs.
+ * Replaces a list's times with their instants, and returns whether its query changed.
  *
  * @throws {QueueError} `INVALID_OPTION` if a filter is invalid. The query then stays as typed.
  */
 export function pinRelativeTimes(request: PageRequest): boolean {
   if (!isJobList(request)) return false;
   const { query, now } = request;
-  const pinned = new URLSearchParams(query);
-  pinTimes(pinned, now);
-  parseStateFilters("listJobs()", toStateFilters(parseJobsQuery(pinned)), JOB_STATES);
+  const pinned = pinTimes(parseJobsQuery(query), now, clockOf(query));
+  parseStateFilters(
+    "listJobs()",
+    toStateFilters({ ...parseJobsQuery(query), ...pinned }),
+    JOB_STATES,
+  );
+  // Without a zone, a date means the same to everyone.
+  const isPinned = (key: string): boolean =>
+    !clockOf(query) && /^\s*\d{4}-/.test(query.get(key) ?? "");
   const typed = query.toString();
-  pinTimes(query, now);
+  for (const [key, time] of Object.entries(pinned)) if (!isPinned(key)) query.set(key, time);
+  for (const name of ["offsets", "zone"]) query.delete(name);
   return query.toString() !== typed;
 }
 
-/** A key may merely look like a filter. */
-function lookupLink(request: PageRequest): Markup | false {
-  const text = getQueryParam(request.query, "q") ?? getQueryParam(request.query, "typed");
-  return (
-    text !== undefined && html`<p><a href="${lookupUrl(request, text)}">Look it up as a key</a></p>`
-  );
-}
-
-/** Adds the form to a list's error page, if another filter could help, with what was typed. */
+/** Adds the form to the error page of a list or a search, with what was typed. */
 export function withFilterForm(page: Page, request: PageRequest, error: unknown): Page {
   const isTimeout = isQueryCanceled(error);
-  if (!isJobList(request) || !(isTimeout || isQueueError(error, "INVALID_OPTION"))) return page;
+  const typed = request.paths.route?.page === "search" ? request.query.get("q") : null;
+  const hasForm = typed !== null || isJobList(request);
+  if (!hasForm || !(isTimeout || isQueueError(error, "INVALID_OPTION"))) return page;
+  const form =
+    typed === null
+      ? typedFilterForm(request)
+      : html`<p>${asTextLink(request, typed)}</p>${searchForm(request, typed)}`;
   const content = html`<div role="alert" data-live="0">${page.content}${isTimeout && html`<p>${NARROWING_ADVICE}</p>`}</div>
-${lookupLink(request)}${typedFilterForm(request, true)}`;
-  return { ...page, content };
+${form}`;
+  return { ...page, content, hasSearchField: typed !== null };
 }
 
 /** The form with the request's filters, which may be invalid. */
-export function typedFilterForm(request: PageRequest, isOpen: boolean): Markup {
+function typedFilterForm(request: PageRequest): Markup {
   const { query } = request;
   const typed = Object.fromEntries(
     [...query.keys()].map((key) => [key, getQueryParam(query, key)]),
@@ -117,5 +136,5 @@ export function typedFilterForm(request: PageRequest, isOpen: boolean): Markup {
   const status = isAnyState ? undefined : parseStatus(query);
   // The phase has no field in which to correct it.
   if (!STATUS_BY_PHASE.has(String(typed["phase"]))) delete typed["phase"];
-  return filterForm(request, { ...typed, status }, isOpen);
+  return filterForm(request, { ...typed, status }, true);
 }

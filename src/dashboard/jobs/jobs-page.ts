@@ -6,6 +6,9 @@ import { hasSearchFilter } from "../../admin/jobs/state-filters.js";
 import type { ScannedJobPage } from "../../operator/lists/fill-page.js";
 import { type JobList, readJobList } from "../../operator/lists/job-list.js";
 import { isPartOfState, type ListFilter } from "../../operator/lists/list-counts.js";
+import { toJobSelection } from "../../operator/search/filters.js";
+import { listTerms, printSearch, printTerm, type Search } from "../../operator/search/grammar.js";
+import { suggestSearch } from "../../operator/search/suggest.js";
 import { foldedGroups } from "../overview/error-groups.js";
 import {
   describeFilter,
@@ -14,15 +17,14 @@ import {
   type PageRequest,
   parseGivenStatus,
   parseJobsQuery,
-  toJobSelection,
 } from "../request.js";
 import { html, type Markup } from "../ui/html.js";
+import { pinTimes } from "../ui/typed-time.js";
 import { ACTIONS_BY_STATUS, button, capitalize, formatCount, hiddenInput } from "../ui/widgets.js";
-import { filterChips } from "./filter-chips.js";
-import { filterForm, NARROWING_ADVICE } from "./filter-form.js";
+import { asTextLink, didYouMean, filterChips } from "./filter-chips.js";
+import { filterForm, NARROWING_ADVICE, searchForm } from "./filter-form.js";
 import { jobsTable, type ListedJob, loadListDetails } from "./job-table.js";
 import { dueTenants, stateLinks, totalLabel } from "./list-counts.js";
-import { otherReadings } from "./other-readings.js";
 import { pager, readPosition } from "./pager.js";
 
 const PAGE_SIZE = 50;
@@ -30,22 +32,22 @@ const PAGE_SIZE = 50;
 /** Time budget for finding enough matching jobs to fill the first page. */
 const SEARCH_BUDGET_MS = 100;
 const LONG_SEARCH_BUDGET_MS = 2_000;
-/** Lets the recent jobs of a common name be found behind a burst of other jobs. */
-const NAME_BUDGET_MS = 500;
+/** Lets the recent jobs of a name or a queue be found behind a burst of other jobs. */
+const ALL_STATES_BUDGET_MS = 500;
 
 /** Whether matches are likely, or the operator is searching for particular jobs. */
 function isWorthLongSearch(request: PageRequest, selection: JobsQuery): boolean {
   if (readPosition(request).after !== undefined || hasSearchFilter(selection)) return true;
-  if (selection.status === undefined) return request.query.has("typed");
+  if (selection.status === undefined) return false;
   return selection.status === "running" || isPartOfState(selection);
 }
 
 function getSearchBudgetMs(request: PageRequest, selection: JobsQuery): number {
-  const { status, name } = selection;
+  const { status } = selection;
   if (status === undefined && request.isRefresh) return 0;
   if (isWorthLongSearch(request, selection)) return LONG_SEARCH_BUDGET_MS;
   if (status !== undefined) return SEARCH_BUDGET_MS;
-  return name === undefined ? 0 : NAME_BUDGET_MS;
+  return listTerms(selection).length > 0 ? ALL_STATES_BUDGET_MS : 0;
 }
 
 /** The jobs of all states. A filter that names or implies a state leads to that state's list. */
@@ -88,20 +90,22 @@ async function listPage(
   const total = totalLabel(request, list.total);
   const name = (shown: JobsQuery): string =>
     isRecent ? `Recent ${describeFilter(shown)}` : capitalize(describeFilter(shown));
+  const search = { filters: { ...selection, ...pinTimes(selection) }, text: "" };
   const live = liveAttribute(list, selection, isRecent && isFirst);
   return {
     status: 200,
     title: name(selection),
     // The recent jobs are live from the start, so their total goes where a refresh leaves it.
     sidebar: stateLinks(request, selection, list, isRecent && total),
+    hasSearchField: true,
     hasJobs: listed.length > 0,
     content: html`<div class="list-head">
 <h1 id="title"${live}>${name(status ? { status, phase, retrying } : {})}</h1>
 ${!isRecent && total}</div>
-${filterForm(request, selection)}${filterChips(request, selection)}
+<div class="finders">${searchForm(request, printSearch(search))}${filterForm(request, selection)}</div>${filterChips(request, search)}
 ${summary}
 ${listed.length > 0 && bulkActionsForm(request, selection, listed, list.total)}
-${await scanNote(request, selection, list)}
+${listed.length === 0 && (await otherReadings(request, search))}${scanNote(request, selection, list)}
 ${pager(request, list)}`,
   };
 }
@@ -112,19 +116,28 @@ function liveAttribute(list: JobList, selection: JobsQuery, isNewest: boolean): 
   return isNewest && html` data-live="2"`;
 }
 
+/** What an empty list adds. A single filter may have been meant as a key. */
+async function otherReadings(request: PageRequest, search: Search): Promise<Markup | false> {
+  const [term, ...others] = listTerms({ ...search.filters, status: undefined });
+  if (term === undefined) return false;
+  if (request.isRefresh) return html`<div id="readings" data-keep></div>`;
+  const isAlone = others.length === 0 && search.filters.status === undefined;
+  return html`<div id="readings">${didYouMean(request, await suggestSearch(request, request.defined, search))}
+${isAlone && html`<p class="none">${asTextLink(request, printTerm(term))}</p>`}</div>`;
+}
+
 /** Says that no job was found, or that the search stopped before it had read every job. */
-async function scanNote(
+function scanNote(
   request: PageRequest,
   selection: JobsQuery,
   { jobs, next, searched }: ScannedJobPage,
-): Promise<Markup | false> {
+): Markup | false {
   const isMiss = jobs.length === 0;
   const hint = isMiss && payloadHint(request, selection);
-  const readings = isMiss && (await otherReadings(request, selection));
   if (searched > 0)
-    return html`${readings}<p class="empty">${isMiss ? "No" : "Showing"} matches among the
+    return html`<p class="empty">${isMiss ? "No" : "Showing"} matches among the
 ${formatScannedJobCount(searched, next)}.${hint}${hasSearchFilter(selection) && ` ${NARROWING_ADVICE}`}</p>`;
-  return isMiss && html`${readings}<p class="empty">${noJobsMessage(request)}${hint}</p>`;
+  return isMiss && html`<p class="empty">${noJobsMessage(request)}${hint}</p>`;
 }
 
 function payloadHint({ paths }: PageRequest, selection: JobsQuery): Markup | false {
@@ -135,7 +148,6 @@ function payloadHint({ paths }: PageRequest, selection: JobsQuery): Markup | fal
 }
 
 function noJobsMessage(request: PageRequest): string {
-  if (request.query.has("typed")) return "No jobs match these filters.";
   return readPosition(request).after === undefined ? "No jobs found." : "No more jobs found.";
 }
 

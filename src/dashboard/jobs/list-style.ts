@@ -16,16 +16,16 @@ export const LIST_CSS = `
 .list-head { display: flex; flex-wrap: wrap; align-items: baseline; gap: 0 12px; margin: 2px 0 10px; }
 .list-head h1, .total { margin: 0; }
 .total { color: var(--soft); }
-.finder { position: relative; margin-bottom: 10px; }
-.finder > div { display: flex; gap: 8px; height: 36px; margin-right: 88px; }
-.finder summary { position: absolute; top: 0; right: 0; width: 80px; padding: 0 10px; line-height: 34px; white-space: nowrap; }
-.finder .filter { display: grid; grid-template-columns: repeat(4, minmax(0, 1fr)); margin: 8px 0 0; padding: 12px; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
-.finder label:not(.tick) { flex-direction: column; align-items: stretch; gap: 2px; font-size: 12px; }
-.finder label.tick { flex-direction: row; }
-.finder .filter input { width: 100%; font-size: 14px; }
-.finder p { grid-column: 1 / -1; max-width: none; margin: 0; }
+.finders { position: relative; }
+.finder { display: flex; gap: 8px; height: 36px; margin-bottom: 10px; }
+.finders .finder { margin-right: 88px; }
+.finders summary { position: absolute; top: 0; right: 0; width: 80px; padding: 0 10px; line-height: 34px; white-space: nowrap; }
+.filters .filter { display: grid; grid-template-columns: repeat(4, minmax(0, 1fr)); margin: 0 0 10px; padding: 12px; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
+.filters label:not(.tick) { flex-direction: column; align-items: stretch; gap: 2px; font-size: 12px; }
+.filters label.tick { flex-direction: row; }
+.filters .filter input { width: 100%; font-size: 14px; }
+.filters p { grid-column: 1 / -1; max-width: none; margin: 0; }
 .chips { display: flex; flex-wrap: wrap; align-items: baseline; gap: 6px 8px; margin-bottom: 10px; font-size: 13px; overflow-wrap: anywhere; }
-.chips small { margin-left: auto; }
 .chip { padding: 3px 10px; border-radius: 13px; background: var(--chosen); color: var(--soft); }
 .chip bdi { color: var(--ink); font-weight: 600; }
 .chip::after { content: "\\d7"; margin-left: 8px; color: var(--ink); }
@@ -72,8 +72,7 @@ export const LIST_CSS = `
 @media (max-width: 640px) {
   .search { order: 2; flex: 1 0 100%; max-width: none; margin: 0 0 8px; }
   [type="search"] { font-size: 16px; }
-  .finder .filter { grid-template-columns: repeat(2, minmax(0, 1fr)); }
-  .chips small { margin: 0; }
+  .filters .filter { grid-template-columns: repeat(2, minmax(0, 1fr)); }
 }
 @container (max-width: 800px) {
   .job-rows, .job-rows tbody { display: block; background: none; outline: 0; }

@@ -10,7 +10,6 @@ import { STYLE } from "./style.js";
 import { capitalize, formatCount } from "./widgets.js";
 
 interface LayoutContext extends Pick<PageRequest, "defined"> {
-  readonly searchText: string | null;
   readonly paths: Paths;
   readonly app: AppLabels;
   readonly mayAct: boolean;
@@ -25,7 +24,7 @@ interface LayoutContext extends Pick<PageRequest, "defined"> {
 
 /** Wraps a page in the layout. Omit `navigation` for unauthorized visitors, who get no files. */
 export function layout(
-  { title, content, sidebar }: Page,
+  { title, content, sidebar, hasSearchField }: Page,
   nonce: string,
   navigation?: LayoutContext,
 ): Markup {
@@ -40,7 +39,7 @@ export function layout(
 ${assetTags(nonce, navigation)}
 </head>
 <body${navigation?.isPosted && html` data-live="0"`}>
-${navigation && header(navigation, sidebar === undefined)}
+${navigation && header(navigation, !hasSearchField)}
 <div${sidebar && html` class="with-states"`}>${sidebar}
 <main id="main">
 ${navigation && renderActionResult(navigation)}${navigation?.mayAct && forceRequeueForm(navigation.paths, navigation.encodedResults)}
@@ -61,14 +60,7 @@ function assetTags(nonce: string, navigation: LayoutContext | undefined): Markup
 }
 
 function header(
-  {
-    paths,
-    currentLink,
-    hasDefinitions,
-    defined,
-    searchText,
-    app: { name, environment },
-  }: LayoutContext,
+  { paths, currentLink, hasDefinitions, defined, app: { name, environment } }: LayoutContext,
   hasSearch: boolean,
 ): Markup {
   const links: readonly (readonly [string, string])[] = [
@@ -82,8 +74,8 @@ function header(
     ...(hasDefinitions ? [["Definitions", paths.to({ page: "definitions" })] as const] : []),
   ];
   const search = html`<form class="search" role="search" action="${paths.to({ page: "search" })}">
-<input type="search" name="q" value="${searchText}" list="suggestions" aria-label="Search all jobs" \
-placeholder="Search by id, key, name, tenant or field=value" required autocomplete="off">
+<input type="search" name="q" list="suggestions" aria-label="Search all jobs" \
+placeholder="An id, a key, any words, or tenant:acme" required autocomplete="off">
 <button class="unseen" tabindex="-1">Search</button></form>`;
   return html`<a class="skip" href="#main">Skip to content</a>
 <header>

@@ -1,6 +1,6 @@
 /**
  * Continues the search for mentions, by fetching the page behind its link and moving that page's
- * rows here. It stops at the oldest job, after a page of matches, or at an error, and a click on
+ * rows here, except the exact matches. It stops at the oldest job, after a page of matches, or at an error, and a click on
  * the link starts it again. A hidden tab sends nothing.
  *
  * "Back" fetches the page anew. So the tab remembers where the matches were and where the last
@@ -18,11 +18,12 @@ const addMentions = async (link) => {
   const reach = page.querySelector(".reach");
   if (!reach) throw new Error(page.querySelector("#live") ? page.querySelector("main p").textContent : "Reload the page.");
   showZone(page);
+  for (const row of page.querySelectorAll("tbody tr")) if (document.getElementById(row.id.replace("mention", "job"))) row.remove();
   const rows = mentions.querySelector("tbody");
   if (rows) rows.append(...page.querySelectorAll("tbody tr"));
-  else link.parentNode.before(...page.querySelectorAll("table"));
+  else link.parentNode.before(...page.querySelectorAll("table:has(tbody tr)"));
   const next = reach.querySelector("a");
-  const none = countMentions() > 0 ? "" : next ? "None so far. " : "None found. ";
+  const none = countMentions() > 0 ? "" : (document.querySelector("tbody tr") ? "No others " : "None ") + (next ? "so far. " : "found. ");
   link.parentNode.firstChild.replaceChildren(none, ...reach.firstChild.childNodes);
   if (next) link.href = next.href;
   else link.remove();

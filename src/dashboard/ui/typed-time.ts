@@ -3,8 +3,8 @@
 import { isQueueError, usageError } from "../../errors.js";
 import { parseTimeZone } from "../../features/schedules/cron-pattern.js";
 import { parseLocalTimestamp, type ReadClock } from "../../operator/input/parse-timestamp.js";
-import { parseTimeFilter, TIME_FILTER_KEYS } from "../../operator/input/time-filters.js";
-import { getQueryParam } from "../request.js";
+import { parseTimeFilters } from "../../operator/input/time-filters.js";
+import type { JobFilters } from "../../operator/search/filters.js";
 import { html, type Markup } from "./html.js";
 
 /**
@@ -30,19 +30,20 @@ function findOffsetMs(offsets: string, clockMs: number): number {
   return Number(changes.findLast(([, fromMs = clockMs]) => fromMs <= clockMs)?.[0]) * 60_000;
 }
 
-/** Replaces the time filters that depend on the zone or the present, such as `40m`, with UTC. */
-export function pinTimes(query: URLSearchParams, now: Date): void {
-  const clock = clockOf(query);
-  for (const key of TIME_FILTER_KEYS) {
-    const text = getQueryParam(query, key);
-    if (text === undefined || (!clock && /^\s*\d{4}-/.test(text))) continue;
-    const time = parseTimeFilter(key, text, now, clock).toISOString();
-    query.set(key, time.replace("T", " ").replace(/(\.000)?Z/, " UTC"));
-  }
-  // "Did you mean" reads the words of a search again.
-  if (!/since|until/i.test(query.get("typed") ?? ""))
-    for (const name of ["offsets", "zone"]) query.delete(name);
-}
+/**
+ * Returns the time filters in UTC, as pages print them. Later pages, confirmations and links then
+ * mean the same jobs, whatever the present and the zone.
+ */
+export const pinTimes = (filters: JobFilters, now?: Date, clock?: ReadClock): JobFilters =>
+  Object.fromEntries(
+    Object.entries(parseTimeFilters(filters, now, clock)).map(([key, time]) => [
+      key,
+      time
+        .toISOString()
+        .replace("T", " ")
+        .replace(/(\.000)?Z/, " UTC"),
+    ]),
+  );
 
 /** Reads a time that was copied from a page, perhaps with its label and age, as its second or minute. */
 export function parsePeriod(fields: URLSearchParams, text: string): [string, string] | undefined {

@@ -9,8 +9,6 @@ import type { AnyJobDefinitions } from "../../feature-admin/arguments.js";
 export interface KeyForms {
   /** As an idempotency key or an ordering key. */
   readonly keys: readonly string[];
-  /** As the end of a debounce key, which is a compound key that starts with the job's name. */
-  readonly debounceEnds: readonly string[];
   /** As the debounce key of each defined job. */
   readonly debounceKeys: readonly string[];
 }
@@ -22,6 +20,7 @@ export function listKeyForms(texts: readonly string[], jobs: AnyJobDefinitions):
     text.replace(/^(.+) \(tenant (.+)\)$/s, (_, key, tenant) => addTenantPrefix(tenant, key)),
   );
   const keys = [...new Set([...texts, ...prefixed, ...compound])];
+  // A debounce key is a compound key that starts with the job's name.
   const debounceEnds = [
     ...keys.map((key) => `${JSON.stringify(key)}]`),
     ...compound.map((key) => key.slice(1)),
@@ -31,7 +30,7 @@ export function listKeyForms(texts: readonly string[], jobs: AnyJobDefinitions):
       ? debounceEnds.map((end) => `[${JSON.stringify(originalJobName(job, name))},${end}`)
       : [],
   );
-  return { keys, debounceEnds, debounceKeys };
+  return { keys, debounceKeys };
 }
 
 /** Returns the stored form of a JSON array, however it is spaced. Empty for any other text. */

@@ -1,13 +1,14 @@
 /**
- * Decides whether a payload mentions a text: as whole words in one of its values, ignoring case.
+ * Decides whether a job mentions a text: each word whole in one of its values, ignoring case.
  *
  * PostgreSQL's idea of a letter and of its case depends on the database's locale. So it only
  * selects candidates, with patterns that are plain ASCII, and JavaScript decides.
  */
 import { isObject } from "../../base/options.js";
+import { pgTextArray } from "../../db/statements/statement.js";
 import type { SoughtValue } from "./copied-text.js";
 
-/** The first value of a payload that mentions a text. */
+/** A value that mentions a text. */
 export interface Mention {
   /** Such as `items[0].sku`, or `payload` if the payload is a single value. */
   readonly path: string;
@@ -38,26 +39,43 @@ const DECIMAL = /^-?\d+\.\d+$/;
 const trimZeros = (text: string): string =>
   DECIMAL.test(text) ? text.replace(/(?:\.|(?<=[1-9]))0+$/, "") : text;
 
-/** Returns a function that looks for all these values in a payload, which is given as JSON. */
+/** Such a word may instead name the field in which another was found, as in `order 8812`. */
+const LABEL = /^[\p{L}_]+$/u;
+const hasLabel = (text: string, label: string): boolean =>
+  text.toLowerCase().includes(label.toLowerCase());
+
+/**
+ * Returns a function that looks for all these values in some JSON documents. It reports the first
+ * value that has one of them.
+ */
 export function createMatcher(
   sought: readonly SoughtValue[],
-): (json: string) => Mention | undefined {
+): (...jsons: string[]) => Mention | undefined {
   const finders = sought.map(({ label, text }) => {
     const [start, end] = [text[0], text.at(-1)].map((each) => (each === "…" ? "" : BOUNDARY));
     const spellings = listSpellings(text).map((each) =>
       escapePattern(each).replaceAll(GAP, "[ \\n\\r\\t]+"),
     );
     const pattern = new RegExp(`${start}(?:${spellings.join("|")})${end}`, "iu");
-    return ({ path, value }: Mention): Mention | undefined => {
+    return ({ path, value }: Mention): number => {
       const at = trimZeros(value) === trimZeros(text) ? 0 : value.search(pattern);
-      const isFound = at >= 0 && `${path} ${value}`.toLowerCase().includes(label.toLowerCase());
-      return isFound ? { path: cut(path, 0), value: cut(value, at) } : undefined;
+      return at >= 0 && hasLabel(`${path} ${value}`, label) ? at : -1;
     };
   });
-  return (json) => {
-    const values = listValues(json);
-    const mentions = finders.map((find) => values.map(find).find(Boolean));
-    return mentions.every(Boolean) ? mentions[0] : undefined;
+  return (...jsons) => {
+    const found = jsons
+      .flatMap(listValues)
+      .map((each) => ({ ...each, starts: finders.map((find) => find(each)) }))
+      .filter(({ starts }) => starts.some((at) => at >= 0));
+    const hasAll = sought.every(({ text }, nth) =>
+      found.some(
+        ({ path, starts }) => starts[nth] !== -1 || (LABEL.test(text) && hasLabel(path, text)),
+      ),
+    );
+    const [first] = hasAll ? found : [];
+    return (
+      first && { path: cut(first.path, 0), value: cut(first.value, Math.max(...first.starts)) }
+    );
   };
 }
 
@@ -106,25 +124,35 @@ function caseVariantsPattern(character: string): string {
   return `[${codes.map((code) => `\\U${code.padStart(8, "0")}`).join("")}]`;
 }
 
+/** More words would select few other candidates, and each costs a pass over the text. */
+const MAX_PATTERNS = 8;
+
 /**
- * Regular expressions for PostgreSQL that match the JSON of every payload that mentions `text`, and
+ * Regular expressions for PostgreSQL that all match the JSON of a job that mentions the values, and
  * of few others. Outside UTF-8, code points mean other characters, so only ASCII is compared.
  */
-export function candidatePatterns(text: string): Record<"utf8_pattern" | "ascii_pattern", string> {
-  const toPattern = (toClass: (character: string) => string): string => {
-    const patterns = listSpellings(trimZeros(text)).map((spelling) => {
-      // The end of a long text is selective enough, and keeps the expression small.
-      const characters = Array.from(JSON.stringify(spelling).slice(1, -1)).slice(-100);
-      const endsWord = /[\dA-Za-z]$/.test(spelling) && !text.endsWith("…") && !DECIMAL.test(text);
-      const classes = characters.map((each) =>
-        each === " " ? String.raw`(?: |\\[nrt])+` : toClass(each),
-      );
-      return classes.join("") + (endsWord ? "(?:[^0-9A-SU-Ya-z]|$)" : "");
-    });
-    return patterns.join("|");
-  };
+export function candidatePatterns(
+  sought: readonly SoughtValue[],
+): Record<"utf8_patterns" | "ascii_patterns", string> {
+  const longest = sought.toSorted((a, b) => b.text.length - a.text.length).slice(0, MAX_PATTERNS);
+  const toPatterns = (toClass: (character: string) => string): string =>
+    pgTextArray(longest.map(({ text }) => toPattern(text, toClass)));
   return {
-    utf8_pattern: toPattern(caseVariantsPattern),
-    ascii_pattern: toPattern((each) => (each > "~" ? "[^ -~]+" : caseVariantsPattern(each))),
+    utf8_patterns: toPatterns(caseVariantsPattern),
+    ascii_patterns: toPatterns((each) => (each > "~" ? "[^ -~]+" : caseVariantsPattern(each))),
   };
+}
+
+function toPattern(text: string, toClass: (character: string) => string): string {
+  const mayGoOn = text.endsWith("…") || DECIMAL.test(text) || LABEL.test(text);
+  const patterns = listSpellings(trimZeros(text)).map((spelling) => {
+    // The end of a long text is selective enough, and keeps the expression small.
+    const characters = Array.from(JSON.stringify(spelling).slice(1, -1)).slice(-100);
+    const endsWord = /[\dA-Za-z]$/.test(spelling) && !mayGoOn;
+    const classes = characters.map((each) =>
+      each === " " ? String.raw`(?: |\\[nrt])+` : toClass(each),
+    );
+    return classes.join("") + (endsWord ? "(?:[^0-9A-SU-Ya-z]|$)" : "");
+  });
+  return patterns.join("|");
 }

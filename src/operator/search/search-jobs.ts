@@ -1,18 +1,24 @@
 /** Finds jobs by an id, a key or a tag, without knowing their name, queue, state or tenant. */
 
-import { parseErrorHash } from "../../admin/jobs/job-pages.js";
 import { addChildProgress, readStoredJob } from "../../admin/jobs/stored-job-sql.js";
 import {
+  type ByTags,
   findTaggedJobs,
+  hasRetryError,
   parseTagSelector,
   type TaggedJob,
-  type TagLookupRequest,
 } from "../../admin/jobs/tag-lookup.js";
 import { checkString } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
 import { pgIntArray, pgTextArray, readJson } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import { addTenantPrefix, checkTenant, TENANT_PREFIX } from "../../define/tenant.js";
+import { allJobNames } from "../../define/earlier-names.js";
+import {
+  addTenantPrefix,
+  checkTenant,
+  splitTenantPrefix,
+  TENANT_PREFIX,
+} from "../../define/tenant.js";
 import { isQueueError } from "../../errors.js";
 import {
   type AnyJobDefinitions,
@@ -21,24 +27,22 @@ import {
 } from "../../feature-admin/arguments.js";
 import { canReadTable } from "../../row/installed.js";
 import type { JobOutcome } from "../../row/types.js";
-import { parseTagPairs } from "../input/tag-pairs.js";
 import type { AdminScope } from "../scope.js";
-import { findNearWord, unwrap } from "./copied-text.js";
+import { unquote, unwrap } from "./copied-text.js";
+import { checkFilters, type JobFilters, toJobSelection, type ValidFilters } from "./filters.js";
+import { listTerms, type Search } from "./grammar.js";
 import { type KeyForms, listKeyForms } from "./key-forms.js";
-import { escapePattern } from "./mention-matcher.js";
 import {
   COUNT_KEYS_IN_USE,
+  FILTER_JOBS,
   FIND_LATEST_RUNS,
   FIND_PROCESSED_KEY,
   FIND_RECORDS_BY_ID,
   GET_FOUND_JOBS,
   idempotencyIndex,
   type KeyIndex,
-  LIST_LIKELY_TAGS,
   MAX_RESULTS,
   ORDERING_INDEXES,
-  SCAN_FOR_KEY,
-  SCAN_FOR_VALUE,
   SEARCH_KEYS,
 } from "./sql.js";
 
@@ -57,22 +61,15 @@ export interface PrunedJob {
   readonly isKeyInUse: boolean;
 }
 
-export interface SearchQuery {
-  readonly text: string;
-  /** The only tenant whose prefix is tried on the key. */
-  readonly tenant: string | undefined;
+export interface SearchQuery extends Search {
   /** The job to which the text links. */
   readonly linkedId: string | undefined;
-  /** The second or the minute that the text names, as ISO 8601 timestamps. */
-  readonly period: readonly [since: string, until: string] | undefined;
 }
 
 export interface SearchResult {
   /** The job with the id, then the jobs with the key, then those with the tag, newest first. */
   readonly jobs: readonly TaggedJob[];
   readonly pruned: readonly PrunedJob[];
-  /** False if nothing was found, or only jobs with the text as their error, time, name or worker. */
-  readonly isExact: boolean;
   /** Whether more jobs have the key or the tag. */
   readonly hasMore: boolean;
   /** The tag that matched, as name=value. A text that is not a tag is tried as a tenant. */
@@ -91,27 +88,28 @@ interface SearchContext {
   readonly tables: TableNames;
 }
 
-/** What pages print before a value. */
-const LABEL = /^(?:(?:idempotency |ordering |limit )?key(?::\s*|\s+)|(?:tenant|tags|worker)\s+)/i;
+/** What pages print before a key. */
+const KEY_LABEL = /^(?:idempotency |ordering )?key(?::\s*|\s+)/i;
 
 /**
- * Searches for a text as an id, as a key of any kind, a tag and a tenant, both as it is and without
- * the quotes or the label with which it was copied. Never reads payloads or results.
+ * Looks up a text as an id, a key, a tag, a tenant and a schedule, both as it is and without the
+ * quotes or the label with which it was copied. Uses only indexes, and reads no payload unless a
+ * filter does.
  *
- * @throws {QueueError} `INVALID_OPTION` if the text or the tenant cannot be stored.
+ * @throws {QueueError} `INVALID_OPTION` if a filter is invalid, or the text cannot be stored.
  */
 export async function searchJobs(
   { db, tables }: AdminScope,
   definitions: AnyJobDefinitions,
-  query: SearchQuery,
+  { text, filters, linkedId }: SearchQuery,
 ): Promise<SearchResult> {
-  const { text, tenant, linkedId } = query;
-  checkString("The search text", text, MAX_SEARCH_BYTES);
+  const bare = unquote(unwrap(text).replace(KEY_LABEL, "")) || text;
+  for (const each of [text, bare]) checkString("The search text", each, MAX_SEARCH_BYTES);
+  const valid = checkFilters(filters, definitions);
   const context = { executor: toExecutor("search", db), tables };
   const recordTables = await listReadableTables(context);
-  const bare = unwrap(unwrap(text).replace(LABEL, "")) || text;
-  const readings = [...new Set([text.trim(), bare, bare.normalize()])];
-  const forms = listKeyForms([text, ...readings], definitions);
+  const forms = listKeyForms([text, text.trim(), bare, bare.normalize()], definitions);
+  const tenant = /^tenant=(.+)/s.exec(filters.tag ?? "")?.[1];
   const byKey = await findKey(context, recordTables, forms, checkTenant("The tenant", tenant));
   const { id, hasId } = parseId(linkedId ?? bare);
   const byId = await findRecordsById(context, recordTables, id);
@@ -119,50 +117,54 @@ export async function searchJobs(
     ...byId.filter(({ used_by, name }) => hasId({ id: used_by, name })),
     ...byKey.records,
   ];
-  const ids = [...id, ...byKey.ids, ...records.map(({ used_by }) => used_by)];
-  const rows = await getJobs(context, ids);
+  const keyedIds = [...byKey.ids, ...(await findLatestRuns(context, forms, definitions))];
+  const rows = await getJobs(context, [
+    ...id,
+    ...keyedIds,
+    ...records.map(({ used_by }) => used_by),
+  ]);
   // Ids are reused after a sequence reset, so a record belongs to a row only if the keys agree.
   const isRecordOf = (record: KeyUse, job: TaggedJob): boolean =>
     record.used_by === job.id && record.key === job.idempotencyKey;
   const keyed = rows.filter(
-    (job) => byKey.ids.includes(job.id) || records.some((r) => isRecordOf(r, job)),
+    (job) => keyedIds.includes(job.id) || records.some((r) => isRecordOf(r, job)),
   );
-  const pruned = toPrunedJobs(records.filter((r) => !rows.some((job) => isRecordOf(r, job))));
-  const { tag, tagged } = await findFirstTag(context, readings);
-  const all = [...rows.filter(hasId), ...keyed, ...tagged];
-  const unique = all.filter((job, index) => all.findIndex((each) => each.id === job.id) === index);
-  const { jobs, isExact } =
-    unique.length + pruned.length > 0
-      ? { jobs: unique, isExact: true }
-      : await scanForValue(context, query, bare, await findLatestRuns(context, forms, definitions));
+  const pruned = toPrunedJobs(
+    records.filter((r) => !rows.some((job) => isRecordOf(r, job))),
+  ).filter((job) => passesFilters(job, filters, definitions));
+  const tag = bare.includes("=") ? bare : `tenant=${bare}`;
+  const tagged = await findByTag(context, definitions, filters, tag);
+  const all = [...(await filterJobs(context, [...rows.filter(hasId), ...keyed], valid)), ...tagged];
+  const jobs = all.filter((job, index) => all.findIndex((each) => each.id === job.id) === index);
   return {
     jobs: jobs.slice(0, MAX_RESULTS),
     pruned: pruned.slice(0, MAX_RESULTS),
-    isExact,
     hasMore: Math.max(jobs.length, pruned.length) > MAX_RESULTS,
-    tag,
+    tag: tagged.length > 0 ? tag : undefined,
     hasTenants: byKey.hasTenants,
     hasSearchedPruned: recordTables.includes("processedKeys"),
   };
 }
 
-/** Whether any job has this tag, written as name=value. */
-export async function isTagInUse({ db, tables }: AdminScope, tag: string): Promise<boolean> {
-  return (await findByTags({ executor: toExecutor("search", db), tables }, [tag], 1)).length > 0;
+async function filterJobs(
+  { executor, tables }: SearchContext,
+  jobs: readonly TaggedJob[],
+  filters: ValidFilters,
+): Promise<readonly TaggedJob[]> {
+  if (jobs.length === 0 || Object.values(filters).every((value) => value === null)) return jobs;
+  const values = { ...filters, ids: pgIntArray(jobs.map(({ id }) => id)) };
+  const rows = await executor.run(FILTER_JOBS(tables, hasRetryError(filters), values));
+  return jobs.filter(({ id }) => rows.some(({ found }) => Number(found) === id));
 }
 
-/** Returns this tag if a job has it, or else one that it may be a misspelling of. */
-export async function findNearTag(
-  { db, tables }: AdminScope,
-  typed: string,
-): Promise<string | undefined> {
-  const executor = toExecutor("search", db);
-  const { tag } = await findFirstTag({ executor, tables }, [typed, typed.toLowerCase()]);
-  if (tag !== undefined || parseTags([typed]) === undefined) return tag;
-  const name = typed.slice(0, typed.indexOf("="));
-  const rows = await executor.run(LIST_LIKELY_TAGS(tables, { name }));
-  const tags = rows.map(({ tag: each }) => String(each));
-  return findNearWord(tags, typed);
+/** Only its name, its outcome and its key's tenant are known, so any other filter excludes it. */
+function passesFilters(job: PrunedJob, filters: JobFilters, jobs: AnyJobDefinitions): boolean {
+  const known = { status: job.outcome, tag: `tenant=${splitTenantPrefix(job.key ?? "")[1] ?? ""}` };
+  return listTerms(filters).every(([field, value]) =>
+    field === "name"
+      ? allJobNames(jobs, value).includes(job.name)
+      : value === (known as JobFilters)[field],
+  );
 }
 
 /** Describes the job that left a processed key behind. Undefined if the role finds no such key. */
@@ -226,9 +228,8 @@ export const describeRemoval = (job: Pick<PrunedJob, "isDeleted" | "isKeyInUse">
 const RECORD_TABLES = ["processedKeys", "journal"] as const;
 type RecordTable = (typeof RECORD_TABLES)[number];
 
-/** Regular expressions for PostgreSQL. They are parameters, because they contain backslashes. */
-const JSON_STRING_END = String.raw`(?:[^"\\]|\\.)*"`;
-const ANY_TENANT = `${TENANT_PREFIX}${JSON_STRING_END}:`;
+/** A regular expression for PostgreSQL. It is a parameter, because it contains backslashes. */
+const ANY_TENANT = String.raw`^${TENANT_PREFIX}(?:[^"\\]|\\.)*":`;
 
 interface KeyMatches {
   readonly ids: number[];
@@ -243,8 +244,7 @@ async function findKey(
   tenant: string | null,
 ): Promise<KeyMatches> {
   const prefix = tenant === null ? null : addTenantPrefix(tenant, "");
-  const scanned = await scanForKey({ executor, tables }, forms, prefix);
-  const matches: KeyMatches = { ids: scanned.map(({ id }) => id), records: [], hasTenants: false };
+  const matches: KeyMatches = { ids: [], records: [], hasTenants: false };
   const indexes: readonly KeyIndex[] = [
     ...(["jobs", ...recordTables] as const).map(idempotencyIndex),
     ...ORDERING_INDEXES,
@@ -254,11 +254,9 @@ async function findKey(
     const prefixed = prefix === null ? [] : keys.map((key) => prefix + key);
     const values = {
       keys: pgTextArray(keys),
-      stored_keys: pgTextArray([
-        ...new Set([...keys, ...prefixed, ...scanned.map(({ key }) => key)]),
-      ]),
+      stored_keys: pgTextArray([...keys, ...prefixed]),
       prefix,
-      tenant_pattern: `^${ANY_TENANT}`,
+      tenant_pattern: ANY_TENANT,
     };
     const [row] = await executor.run(SEARCH_KEYS(tables, index, values));
     const found: { hasTenants: boolean; rows: KeyUse[] } = JSON.parse(String(row?.["found"]));
@@ -267,22 +265,6 @@ async function findKey(
     matches.hasTenants ||= found.hasTenants;
   }
   return matches;
-}
-
-async function scanForKey(
-  { executor, tables }: SearchContext,
-  { keys, debounceEnds }: KeyForms,
-  prefix: string | null,
-): Promise<readonly { readonly id: number; readonly key: string }[]> {
-  const start = `^(?:${prefix === null ? ANY_TENANT : escapePattern(prefix)})?`;
-  const values = {
-    keys: pgTextArray(keys),
-    key_start: `${start}$`,
-    debounce_ends: pgTextArray(debounceEnds),
-    debounce_start: String.raw`${start}\["${JSON_STRING_END},$`,
-  };
-  const rows = await executor.run(SCAN_FOR_KEY(tables, values));
-  return rows.map(({ found }) => JSON.parse(String(found)));
 }
 
 async function findLatestRuns(
@@ -297,31 +279,6 @@ async function findLatestRuns(
       for (const { id } of await executor.run(FIND_LATEST_RUNS(tables, table, values)))
         ids.push(Number(id));
   return ids;
-}
-
-/** @param latestRuns The jobs of the schedules that the text names. They are loose matches. */
-async function scanForValue(
-  context: SearchContext,
-  { text: typed, period }: SearchQuery,
-  text: string,
-  latestRuns: readonly number[],
-): Promise<Pick<SearchResult, "jobs" | "isExact">> {
-  // A page collapses an error's white space, and may cut it off.
-  const words = escapePattern(text.replace(/(?<=.)…$/, "")).replaceAll(/\s+/g, String.raw`\s+`);
-  const values = {
-    typed: typed.trim(),
-    text,
-    error_pattern: String.raw`(?:^|\W)${words}${text.endsWith("…") ? "" : String.raw`(?:\W|$)`}`,
-    errorHash: /^[\da-f]{12,16}$/.test(text) ? parseErrorHash("The search text", text) : null,
-    times: period ? `[${period.join(",")})` : null,
-  };
-  const rows = await context.executor.run(SCAN_FOR_VALUE(context.tables, values));
-  const matches = rows.map(({ found }): { id: number; isExact: boolean } =>
-    JSON.parse(String(found)),
-  );
-  const isExact = matches[0]?.isExact === true;
-  const ids = matches.flatMap((each) => (each.isExact === isExact ? each.id : []));
-  return { jobs: await getJobs(context, [...ids, ...latestRuns]), isExact };
 }
 
 /**
@@ -378,37 +335,21 @@ const toPrunedJobs = (records: readonly KeyUse[]): readonly PrunedJob[] =>
     .map(({ used_by, ...record }) => ({ ...record, id: used_by }))
     .toSorted((a, b) => b.finishedMs - a.finishedMs);
 
-/** A text without "=" is tried as a tenant. One with several pairs is tried whole, and then split. */
-async function findFirstTag(
-  context: SearchContext,
-  texts: readonly string[],
-): Promise<{ readonly tag?: string | undefined; readonly tagged: readonly TaggedJob[] }> {
-  const candidates = [...new Set(texts)].flatMap((text) => {
-    const pairs = text.split(/(?<==.*),?\s+(?=[^\s=]+=)/);
-    return [[text.includes("=") ? text : `tenant=${text}`], ...(pairs.length > 1 ? [pairs] : [])];
-  });
-  for (const tags of candidates) {
-    const tagged = await findByTags(context, tags, MAX_RESULTS + 1);
-    if (tagged.length > 0) return { tag: tags.length === 1 ? tags[0] : undefined, tagged };
-  }
-  return { tagged: [] };
-}
-
-async function findByTags(
+/** The index serves one tag. Beside another, or a limit key, only the scan for mentions finds it. */
+async function findByTag(
   { executor, tables }: SearchContext,
-  tags: readonly string[],
-  limit: number,
+  jobs: AnyJobDefinitions,
+  filters: JobFilters,
+  tag: string,
 ): Promise<readonly TaggedJob[]> {
-  const request = parseTags(tags);
-  return request ? findTaggedJobs(executor, tables, request, { limit, afterId: 0 }) : [];
-}
-
-/** Undefined if a text is not a valid tag. It may still be a key. */
-function parseTags(texts: readonly string[]): TagLookupRequest | undefined {
+  if ((filters.tag ?? filters.limitKey) !== undefined) return [];
   try {
-    return parseTagSelector("search", { tags: parseTagPairs(texts) }, { jobs: {} });
+    const selector = toJobSelection({ ...filters, tag }) as ByTags;
+    const request = parseTagSelector("search", selector, { jobs });
+    return await findTaggedJobs(executor, tables, request, { limit: MAX_RESULTS + 1, afterId: 0 });
   } catch (error) {
-    if (isQueueError(error, "INVALID_OPTION")) return undefined;
+    // A text that is not a valid tag may still be a key.
+    if (isQueueError(error, "INVALID_OPTION")) return [];
     throw error;
   }
 }

@@ -7,27 +7,22 @@
  */
 
 import { type KeyTable, keyUsesSql } from "../../admin/jobs/key-match.js";
-import { HAS_NAME_SQL } from "../../admin/jobs/name-filter.js";
-import { retryErrorSql } from "../../admin/jobs/retry-error-sql.js";
+import { optionalFiltersSql } from "../../admin/jobs/list-jobs-sql.js";
+import { hasRetryErrorSql } from "../../admin/jobs/retry-error-sql.js";
 import { STORED_JOB_COLUMNS } from "../../admin/jobs/stored-job-sql.js";
 import { statement, statementByShape } from "../../db/statements/statement.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { TENANT_PREFIX } from "../../define/tenant.js";
 import { deletedOutcomeSql, keyOutcomeSql } from "../../row/deleted-key.js";
-import { hasErrorSql } from "../../row/error-patterns.js";
 import { RELEASED_KEY_MARKER } from "../../row/outcome-sql.js";
 import {
   DISPLAY_IDEMPOTENCY_KEY_SQL,
+  displayLimitKeySql,
   hasOutcome,
   isBlocked,
-  isDebounced,
-  isDue,
-  isDueLater,
   isFailedAndBlocksKey,
   isFinished,
   isReady,
-  isRetrying,
-  READY_PAIRS_CTE,
 } from "../../row/states.js";
 
 /** The maximum number of results of each kind. */
@@ -136,79 +131,6 @@ export const SEARCH_KEYS = statementByShape<KeyIndex>(
   "search_keys",
 );
 
-/** The jobs that are most likely wanted, for what no index can find: the newest and the failed. */
-const likelyJobsSql = (columns: string): string => `
-  (select ${columns} from {jobs} order by id desc limit 10000)
-  union all
-  (select ${columns} from {jobs} where ${isFinished()} and ${hasOutcome("failed")} order by finished_at desc, id desc limit 5000)`;
-
-const SCANNED_COLUMNS = `id, ${DISPLAY_IDEMPOTENCY_KEY_SQL} as key, ordering_key, ${isDebounced()} as is_debounced`;
-
-/** SQL condition: `key` is one of `forms`, after removing the start that matches `pattern`. */
-const hasFormSql = (key: string, forms: string, pattern: string): string => `exists (
-  select from unnest((select ${forms}::text::text[])) as form
-  where case when right(${key}, length(form)) = form then left(${key}, -length(form)) ~ ${pattern}::text end
-)`;
-
-/**
- * Finds keys that no index can: a key that a later job took over, the ordering key of a finished
- * job, and a debounce key whose job name is unknown.
- */
-export const SCAN_FOR_KEY = statement(
-  "scan_for_key",
-  withoutJit(
-    `
-    select to_json(found)::text as found from (
-      select distinct id, case when is_key then key else ordering_key end as key from (
-        select *, key is not null and ${hasFormSql("key", "$keys", "$key_start")} as is_key from (
-          ${likelyJobsSql(SCANNED_COLUMNS)}
-          union all
-          (select ${SCANNED_COLUMNS} from {jobs} where ${isReady()} and ordering_key is not null order by queue, ordering_key limit 5000)
-        ) as scanned
-        offset 0
-      ) as job
-      where is_key or (ordering_key is not null and (
-        ${hasFormSql("ordering_key", "$keys", "$key_start")}
-        or (is_debounced and ${hasFormSql("ordering_key", "$debounce_ends", "$debounce_start")})
-      ))
-      order by id desc limit ${MAX_RESULTS} + 1
-    ) as found`,
-    "found",
-  ),
-);
-
-const VALUE_COLUMNS =
-  "id, tags, fair_key, name, queue, locked_by, created_at, available_at, started_at, finished_at";
-
-/** No index has only the retrying jobs, but they are due soon, or became due recently. */
-const nearestRetriesSql = (condition: string, direction: string): string => `
-  select ${VALUE_COLUMNS}, ${retryErrorSql("nearest")} from (select queue as of_queue, priority as level from pair) as target cross join lateral (
-    select ${VALUE_COLUMNS}, last_error, ${isRetrying()} as is_retrying from {jobs}
-    where queue = of_queue and priority = level and ${isReady()} and ${condition}
-    order by available_at ${direction}, id ${direction} limit (select greatest(200, 30000 / count(*)) from pair)
-  ) as nearest where is_retrying`;
-
-/** A limit key or a tag's value is an exact match. What else a job's page shows is a loose one. */
-export const SCAN_FOR_VALUE = statement(
-  "scan_for_value",
-  withoutJit(
-    `
-    with recursive ${READY_PAIRS_CTE}
-    select json_build_object('id', id, 'isExact', is_exact)::text as found from (
-      select *, (fair_key in ($typed::text, $text::text) or jsonb_path_query_array(tags, '$.*') ?| array[$typed::text, $text::text]) is true as is_exact
-      from (
-        ${likelyJobsSql(`${VALUE_COLUMNS}, last_error`)}
-        union all ${nearestRetriesSql(isDueLater(), "asc")} union all ${nearestRetriesSql(isDue(), "desc")}
-      ) as scanned
-    ) as job
-    where is_exact or $text::text in (name, queue, locked_by) or last_error ~* $error_pattern::text
-      or (select $times::text::tstzrange) @> any(array[created_at, available_at, started_at, finished_at])
-      or case when $errorHash::bigint is not null and last_error is not null then ${hasErrorSql()} end
-    group by id, is_exact order by is_exact desc, id desc limit ${MAX_RESULTS} + 1`,
-    "found",
-  ),
-);
-
 /** Finds the latest job of a schedule by its name, or of a user schedule by its key. */
 export const FIND_LATEST_RUNS = statementByShape<"schedules" | "userSchedules">(
   (table) => `find_latest_runs_of_${table}`,
@@ -218,53 +140,76 @@ export const FIND_LATEST_RUNS = statementByShape<"schedules" | "userSchedules">(
   "find_latest_runs",
 );
 
+/** The tags of one name on the newest jobs and the latest failures, for suggestions. */
 export const LIST_LIKELY_TAGS = statement(
   "list_likely_tags",
   withoutJit(
     `
-    select distinct key || '=' || value as tag
-    from (select distinct tags from (${likelyJobsSql("tags")}) as scanned) as job, jsonb_each_text(tags)
+    select distinct key || '=' || value as tag from (
+      (select tags from {jobs} order by id desc limit 10000)
+      union
+      (select tags from {jobs} where ${isFinished()} and ${hasOutcome("failed")} order by finished_at desc, id desc limit 5000)
+    ) as job, jsonb_each_text(tags)
     where lower(key) = lower($name::text)`,
     "tag",
   ),
 );
 
-const PAYLOAD_SCAN = { rows: 10_000, bytes: 4_000_000 };
+/** SQL condition: the job `scanned` passes the `ValidFilters`. */
+const passesFiltersSql = (byRetryError: boolean): string => `
+  ($status::text is null or status = $status::text) and ($queue::text is null or queue = $queue::text)
+  and ($tags::text is null or tags @> (select $tags::text::jsonb))
+  and ${optionalFiltersSql(byRetryError ? hasRetryErrorSql("scanned") : undefined)}`;
+
+export const FILTER_JOBS = statementByShape<boolean>(
+  (byRetry) => `filter_jobs${byRetry ? "_retry" : ""}`,
+  (byRetry) =>
+    `select id::text as found from {jobs} as scanned where id = any($ids::text::bigint[]) and ${passesFiltersSql(byRetry)}`,
+  "filter_jobs",
+);
+
+/** The values of a job that are searched besides its tags and its payload, each after its label. */
+const FIELDS_SQL = `'name', name, 'queue', queue, 'status', status, 'idempotency key', ${DISPLAY_IDEMPOTENCY_KEY_SQL},
+  'ordering key', ordering_key, 'limit key', ${displayLimitKeySql()}, 'worker', locked_by, 'error', last_error`;
+
+const SCAN = { rows: 10_000, bytes: 4_000_000 };
 
 /**
- * Returns the payloads before an id that may mention a text, and the row at which it stopped.
+ * Returns the jobs before an id that may mention a text, and the row at which it stopped.
  *
- * 1. Turn the payloads into text, newest first, and add up their lengths. The stored size would
- *    not do: a compressed payload can be a hundred times as long.
+ * 1. Turn the jobs that pass the filters into text, newest first, and add up their lengths. The
+ *    stored size would not do: a compressed payload can be a hundred times as long.
  * 2. Find the row that reaches a limit. PostgreSQL computes only as much of a CTE as is read.
  * 3. Return the candidates up to that row, or all of them if the table ended first.
  */
-export const SCAN_PAYLOADS = statement(
-  "scan_payloads",
-  withoutJit(
-    `
-    with scanned as materialized (
+const scanJobsSql = (filters: string): string => `
+    with bodies as materialized (
       select id, created_at, row_number() over so_far as nth, sum(octet_length(body)) over so_far as bytes,
-        case when body ~ (select case current_setting('server_encoding') when 'UTF8' then $utf8_pattern::text else $ascii_pattern::text end)
-          then body end as candidate
+        body ~ all((select case current_setting('server_encoding') when 'UTF8' then $utf8_patterns::text else $ascii_patterns::text end::text[])::text[]) as is_candidate
       from (
-        select id, created_at, case when $name::text is null or ${HAS_NAME_SQL} then payload::text end as body
+        select id, created_at, case when ${filters}
+          then concat(to_json(concat_ws(' ', ${FIELDS_SQL}, 'tags')), tags, case when $hasPayloads::boolean then payload end) end as body
         -- With a constant limit, a planner that expects few rows may read and sort all of them.
-        from (select id, created_at, name, payload from {jobs} where id < $before::bigint order by id desc limit (select ${PAYLOAD_SCAN.rows})) as newest
+        from (select * from {jobs} where id < $before::bigint order by id desc limit (select ${SCAN.rows})) as scanned
         offset 0
-      ) as bodies
+      ) as job
       -- An ORDER BY here could add a sort, which would read every payload first.
       window so_far as (rows unbounded preceding)
     ),
-    stop as materialized (select nth from scanned where nth = ${PAYLOAD_SCAN.rows} or bytes >= ${PAYLOAD_SCAN.bytes} limit 1)
+    stop as materialized (select nth from bodies where nth = ${SCAN.rows} or bytes >= ${SCAN.bytes} limit 1)
     select to_json(found)::text as found from (
-      select id, date_part('epoch', created_at) * 1000::float8 as created_ms, candidate, nth in (select nth from stop) as is_last
-      from (select * from scanned limit (select nth from stop)) as searched
-      where candidate is not null or nth = (select nth from stop)
+      select id, date_part('epoch', created_at) * 1000::float8 as created_ms, nth in (select nth from stop) as is_last,
+        (select array[case when $hasPayloads::boolean then payload::text else '{}' end, json_strip_nulls(json_build_object(${FIELDS_SQL}, 'tags', tags))::text]
+          from {jobs} where is_candidate and id = searched.id) as candidate
+      from (select * from bodies limit (select nth from stop)) as searched
+      where is_candidate or nth = (select nth from stop)
       order by id desc
-    ) as found`,
-    "found",
-  ),
+    ) as found`;
+
+export const SCAN_JOBS = statementByShape<boolean>(
+  (byRetry) => `scan_jobs${byRetry ? "_retry" : ""}`,
+  (byRetry) => withoutJit(scanJobsSql(passesFiltersSql(byRetry)), "found"),
+  "scan_jobs",
 );
 
 export const FIND_RECORDS_BY_ID = statementByShape<Exclude<KeyTable, "jobs">>(

@@ -3,8 +3,9 @@
 import { createAdmin } from "drizzle-queue/admin";
 import fc from "fast-check";
 import { afterAll, expect, test } from "vitest";
+import { listSoughtValues } from "../../../src/operator/search/copied-text.js";
 import { createMatcher } from "../../../src/operator/search/mention-matcher.js";
-import { findMentions, parseMentionQuery } from "../../../src/operator/search/mentions.js";
+import { findMentions } from "../../../src/operator/search/mentions.js";
 import { queue } from "../../dashboard/fixture.js";
 import { openFixture } from "../../support/fixture.js";
 import { SEED } from "../../support/seed.js";
@@ -17,8 +18,9 @@ const admin = createAdmin({ queue });
 const find = (text: string) =>
   findMentions({ admin, db: fixture.db, tables: queue.tables }, queue.jobs, {
     ...ALL,
-    text,
-    values: [{ label: "", text }],
+    text: JSON.stringify(text),
+    filters: {},
+    hasPayloads: true,
   });
 
 test("a payload's JSON finds it, wherever a preview has cut it off", () => {
@@ -34,7 +36,7 @@ test("a payload's JSON finds it, wherever a preview has cut it off", () => {
   const property = fc.property(rest, fc.nat(80), (fields, length) => {
     const json = JSON.stringify({ id: 7, ...fields });
     const preview = json.length > 9 + length ? `${json.slice(0, 9 + length)}…` : json;
-    expect(createMatcher(parseMentionQuery(preview, {}).values)(json)).toBeDefined();
+    expect(createMatcher(listSoughtValues(preview))(json)).toBeDefined();
   });
   fc.assert(property, { seed: SEED, numRuns: 500 });
 });

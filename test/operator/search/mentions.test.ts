@@ -6,11 +6,7 @@ import { createAdmin } from "drizzle-queue/admin";
 import { afterAll, afterEach, expect, onTestFinished, test } from "vitest";
 import type { PgExecutor } from "../../../src/db/executor.js";
 import { createMatcher } from "../../../src/operator/search/mention-matcher.js";
-import {
-  findMentions,
-  type MentionRequest,
-  parseMentionQuery,
-} from "../../../src/operator/search/mentions.js";
+import { findMentions, type MentionRequest } from "../../../src/operator/search/mentions.js";
 import { queue } from "../../dashboard/fixture.js";
 import { DRIVERS } from "../../support/drivers.js";
 import { openFixture } from "../../support/fixture.js";
@@ -23,13 +19,14 @@ afterAll(() => fixture.close());
 
 const INSERT = `insert into queue_jobs (queue, name, payload)
   select 'default', 'report', unnest($1::jsonb[]) returning id::int`;
-const ALL = { name: undefined, before: Number.MAX_SAFE_INTEGER, limit: 1_000, budgetMs: Infinity };
+const ALL = { before: Number.MAX_SAFE_INTEGER, limit: 1_000, budgetMs: Infinity };
 const admin = createAdmin({ queue });
 const find = (text: string, more: Partial<MentionRequest> = {}, db: PgExecutor = fixture.db) =>
   findMentions({ admin, db, tables: queue.tables }, queue.jobs, {
     ...ALL,
-    text,
-    values: [{ label: "", text }],
+    text: JSON.stringify(text),
+    filters: {},
+    hasPayloads: true,
     ...more,
   });
 
@@ -56,7 +53,7 @@ test.each([
     `["${"😀".repeat(50)} x  ${"😀".repeat(50)}"]`,
     `[0]: …${"😀".repeat(9)} x  ${"😀".repeat(28)}…`,
   ],
-  ["é".repeat(1_000), `"${"É".repeat(1_000)}"`, `payload: ${"É".repeat(80)}…`],
+  ["é".repeat(999), `"${"É".repeat(999)}"`, `payload: ${"É".repeat(80)}…`],
 ])("case %#: finds a whole word, and reports its field", async (text, json, expected) => {
   await fixture.rows(INSERT, [[json]]);
   const [job] = (await find(text)).jobs;
@@ -84,14 +81,18 @@ test.each([
   ["https://a.example/b?c=1&d=2", '"https://a.example/b?c=1&d=2"', '{"c":1,"d":2}'],
   ['"to": "a@b.c",', '{"to":"a@b.c"}', '{"from":"a@b.c"}'],
   ['{"a": 1, "b": {"c": "x y"}}', '{"a":1,"b":{"c":"x y"}}', '{"a":2,"b":{"c":"x y"}}'],
-  ["a b", '"a \\n b"', '"ab"'],
-  ["…ddle of a wo…", '"middle of a word"', '"middle of the word"'],
+  ['"a b"', '"a \\n b"', '"b a"'],
+  ["Ada King", '{"last":"King","first":"Ada"}', '{"first":"Ada","tracking":1}'],
+  ["order 8812", '{"cents":8812,"orderId":8812}', '{"cents":8812,"orderId":1}'],
+  ["Order: #8812", '"order 8812"', '"order"'],
+  ["(8812),", "8812", "88120"],
+  ["…ddle of a wo…", '"middle of a word"', '"middle of a sword"'],
   ["Loading……", '"Loading… done"', '"Loading"'],
   ["……and so", '"wait…and so"', '"and so"'],
   ['{"to":"……', '{"to":"…"}', '{"to":"a"}'],
 ])("%j finds %s, and not %s", async (typed, match, other) => {
   const [row] = await fixture.rows<{ id: number }>(INSERT, [[match, other]]);
-  const { jobs } = await find(typed, parseMentionQuery(typed, {}));
+  const { jobs } = await find("", { text: typed });
   expect(jobs.map(({ id }) => id)).toEqual([row?.id]);
 });
 
@@ -99,27 +100,6 @@ test("searches a payload that is nested more deeply than calls can be", () => {
   expect(
     createMatcher([{ label: "", text: "7" }])(`${"[".repeat(50_000)}7${"]".repeat(50_000)}`)?.value,
   ).toBe("7");
-});
-
-test.each([
-  ["8812", "8812", undefined],
-  ["#8812", "8812", undefined],
-  ["order 8812", "8812", undefined],
-  ["Order: #8812", "8812", undefined],
-  ["customer pat@example.com", "pat@example.com", undefined],
-  ["sendReceipt 8812", "8812", "sendReceipt"],
-  ["8812 sendReceipt", "8812", "sendReceipt"],
-  ["mailReceipt order 8812", "8812", "sendReceipt"],
-  ["name:other Ivo Park", "Ivo Park", "other"],
-  ['sendReceipt "order 8812"', "order 8812", "sendReceipt"],
-  ['"sendReceipt 8812"', "sendReceipt 8812", undefined],
-  ["sendReceipt", "sendReceipt", undefined],
-  ["Ivo Park", "Ivo Park", undefined],
-  ["Baker Street 221", "Baker Street 221", undefined],
-  ['""', '""', undefined],
-])("reads %s as %s in jobs named %s", (typed, text, name) => {
-  const jobs = { sendReceipt: { earlierNames: ["mailReceipt"] } };
-  expect(parseMentionQuery(typed, jobs)).toMatchObject({ text, name });
 });
 
 test.each(DRIVERS)("on $driver, pages list each match once, newest first", async ({ open }) => {

@@ -26,6 +26,7 @@ const PAGES = [
   search("pat@example.com"),
   search("sendReceipt 8812"),
   search("order 8812"),
+  search("tenant:acme 8812"),
   search("receipt-8812"),
   search("{receipt of order 8812}"),
   search("acme"),

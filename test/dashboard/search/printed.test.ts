@@ -2,10 +2,12 @@
 import { createQueue, defineJob } from "drizzle-queue";
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from "vitest";
 import { z } from "zod";
-import { runInProcess } from "../cli/in-process.js";
-import { DRIVERS } from "../support/drivers.js";
-import { openFixture } from "../support/fixture.js";
-import { BASE_PATH, browse, type PageResponse, resolveLink } from "./fixture.js";
+import { runInProcess } from "../../cli/in-process.js";
+import { DRIVERS } from "../../support/drivers.js";
+import { openFixture } from "../../support/fixture.js";
+import { BASE_PATH, browse, resolveLink } from "../fixture.js";
+import * as results from "./results.js";
+import { readChips, readIds, searchPath, toText } from "./results.js";
 
 const fixture = await openFixture();
 afterAll(() => fixture.close());
@@ -47,39 +49,13 @@ beforeAll(async () => {
 
 type Options = Parameters<typeof browse>[1];
 
-async function open(path: string, options: Options = {}): Promise<PageResponse> {
-  const page = await browse(fixture, { queue, showPayloads: true, ...options }).get(path);
-  const location = page.headers.get("location");
-  if (location === null) return page;
-  expect(location).toMatch(/^[.?]/);
-  return open(resolveLink(path, location), options);
-}
-
-const toText = (markup: string): string =>
-  markup
-    .replaceAll(/<[^>]*>/g, "")
-    .replaceAll(
-      /&(\w+|#39);/g,
-      (_, name: string) => ({ quot: '"', lt: "<", gt: ">", amp: "&" })[name] ?? "'",
-    )
-    .replaceAll(/\s+/g, " ");
-const readIds = ({ body }: PageResponse): number[] =>
-  (body.match(/(?<=<tr id="(?:job|mention)-)\d+/g) ?? []).map(Number);
-
-/** The jobs on the page of a search, once its script has added the mentions. */
-async function search(text: string, start = "/search", options: Options = {}): Promise<number[]> {
-  const page = await open(`${start}?q=${encodeURIComponent(text)}`, options);
-  expect(page.status, text).toBe(200);
-  const href = /href="([^"]*mentions=newest)"/.exec(page.body)?.[1];
-  if (href === undefined) return readIds(page);
-  expect(page.text, text).not.toContain("No jobs found");
-  const mentions = await open(resolveLink(start, href), options);
-  return [...new Set([...readIds(page), ...readIds(mentions)])];
-}
+const at = (options: Options) => browse(fixture, { queue, showPayloads: true, ...options });
+const open = (path: string, options: Options = {}) => results.open(at(options), path);
+const search = (text: string, options: Options = {}) => results.search(at(options), text);
 
 const fact = (label: string): RegExp => new RegExp(`<dt>${label}</dt><dd>(.*?)</dd>`, "s");
 
-describe.each(["/search", "/recent"])("typed at %s", (start) => {
+describe("pasted into the search", () => {
   test.each([
     ["/jobs", /<td class="about"><div>(<a.*?<\/a>)/],
     ["/jobs", /<a class="tag".*?>(.*?)<\/a>/],
@@ -91,31 +67,24 @@ describe.each(["/search", "/recent"])("typed at %s", (start) => {
     ["/jobs/1", /<h1[^>]*>(.*?)<\/h1>/],
     ["/jobs/1", /id="payload".*?<pre[^>]*>(.*?)<\/pre>/s],
     ["/jobs/1", /id="payload".*?(&quot;link.*?)\n/s],
-    ...[
-      "Tags",
-      "Tenant",
-      "Idempotency key",
-      "Ordering key",
-      "Enqueued",
-      "Due",
-      "Started",
-      "Finished",
-    ].map((label): [string, RegExp] => ["/jobs/1", fact(label)]),
+    ...["Tags", "Tenant", "Idempotency key", "Ordering key"].map((label): [string, RegExp] => [
+      "/jobs/1",
+      fact(label),
+    ]),
     ["/search?q=text&mentions=newest", /<div class="mention">(.*?)<\/div>/],
   ])("the text of %s at %s finds its job", async (path, pattern) => {
     const text = toText(pattern.exec((await open(path)).body)?.[1] ?? "");
-    expect(await search(text, start), text).toEqual([JOB]);
+    expect(await search(text), text).toEqual([JOB]);
   });
 
   test.each([
     ["job 1", /^.*sendReceipt.*/m],
     ["job 1", /(?<=^\s*idempotency key\W+)\w.*/im],
     ["job 1", /(?<=^\s*tags\W+)\w.*/im],
-    ["job 1", /(?<=^\s*started\W+)\d.*/im],
     ["jobs --status failed", /^\s*1 .*sendReceipt/m],
   ])("the output of %s at %s finds its job", async (line, pattern) => {
     const text = pattern.exec((await runInProcess(line.split(" "), fixture.url)).output)?.[0];
-    expect(await search(text ?? "", start), text).toEqual([JOB]);
+    expect(await search(text ?? ""), text).toEqual([JOB]);
   });
 
   test.each([
@@ -137,37 +106,43 @@ describe.each(["/search", "/recent"])("typed at %s", (start) => {
     `${BASE_PATH}/jobs?status=failed&name=sendReceipt&since=2020-01-01+10%3A00%3A00+UTC`,
     `https://elsewhere.example${BASE_PATH}/recent?tag=tenant%3Dacme`,
     `https://app.example${BASE_PATH}/search?q=receipt+8812`,
+    `https://app.example${BASE_PATH}/jobs/1.`,
+    `(https://app.example${BASE_PATH}/jobs/1)`,
+    `[the job](https://app.example${BASE_PATH}/jobs/1), thanks`,
+    `Can you look at https://app.example${BASE_PATH}/jobs/1? It failed.`,
   ])("%s finds the job", async (text) => {
-    expect(await search(text, start)).toContain(JOB);
+    expect(await search(text)).toContain(JOB);
   });
 
   test.each([
     ["tenant:Acme", "tenant:acme", JOB],
-    ["tenant=ACME", "tenant:acme", JOB],
     ["Acme", "tenant:acme", JOB],
-    ["Failed amce", "failed tenant:acme", JOB],
+    ["status:failed tenant:amce", "status:failed tenant:acme", JOB],
+    ["Failed acme", "status:failed tenant:acme", JOB],
     ["tag:orderid=8812", "tag:orderId=8812", JOB],
     ["tenant:bigcorp", 'tenant:"Big Corp "', OTHER],
     ["name:sendReciept", "name:sendReceipt", JOB],
   ])("%s suggests %s, also with hidden payloads", async (text, suggestion, id) => {
     for (const options of [{}, { showPayloads: false }]) {
-      const { body } = await open(`${start}?q=${text}`, options);
+      const { body } = await open(searchPath(text), options);
       const [, href = "", label = ""] = /Did you mean <a href="(.*?)">(.*?)<\/a>/.exec(body) ?? [];
       expect(toText(label)).toBe(suggestion);
-      expect(readIds(await open(resolveLink(start, href), options))).toEqual([id]);
+      expect(readIds(await open(resolveLink("/search", href), options))).toEqual([id]);
     }
   });
 });
 
 test("another number is not suggested, and the Tag field gets suggestions too", async () => {
   expect((await open("/search?q=tag:orderId=8813")).text).not.toContain("Did you mean");
-  expect((await open("/jobs?status=failed&tag=tenant=Acme")).text).toContain("mean tenant:acme");
+  expect((await open("/jobs?status=failed&tag=tenant=Acme")).text).toContain(
+    "mean status:failed tenant:acme",
+  );
 });
 
 test("a limit key is found as it is, even if it looks quoted or labelled", async () => {
   for (const key of ["key:7a", "'a'"]) {
     await fixture.rows(`update queue_jobs set fair_key = $1 where id = ${OTHER}`, [key]);
-    expect(await search(key, "/search", { showPayloads: false })).toEqual([OTHER]);
+    expect(await search(key, { showPayloads: false })).toEqual([OTHER]);
   }
 });
 
@@ -175,23 +150,38 @@ test("a link of another site is not taken for a job's", async () => {
   expect(await search(LINK)).toEqual([JOB]);
 });
 
-test("a time links to all the jobs of that second", async () => {
-  const { body } = await open("/search?q=2020-01-01 10:00:01 UTC");
-  const href = /href="([^"]*)">all jobs enqueued then/.exec(body)?.[1] ?? "";
+test.each([
+  ["Enqueued", 0],
+  ["Finished", 1],
+])("the time %s links to all the jobs of that second", async (label, nth) => {
+  const text = toText(fact(label).exec((await open("/jobs/1")).body)?.[1] ?? "");
+  const notice = /Did you mean.*/.exec((await open(searchPath(text))).body)?.[0];
+  const href = notice?.match(/(?<=href=")[^"]*/g)?.[nth] ?? "";
   expect(readIds(await open(resolveLink("/search", href)))).toEqual([JOB]);
 });
+
+test.each(["", ".", "),"])(
+  "a list's link keeps its filters after &amp; and before %j",
+  async (end) => {
+    const link = `(https://app.example${BASE_PATH}/jobs?status=failed&amp;tag=tenant%3Dacme${end}`;
+    expect(readChips(await open(searchPath(link)))).toEqual(["status:failed", "tenant:acme"]);
+  },
+);
 
 test.each([
   LINK,
   "utm=mail",
-  "order:8812",
-  '{"orderId": 8812}',
-  `${BASE_PATH}/recent?where=orderId=8812`,
-  `${BASE_PATH}/search?q=8812&mentions=newest`,
+  "cents:8812",
+  '{"cents": 8812}',
+  "payload:cents=8812",
+  "payload:cents=8812 other",
+  `${BASE_PATH}/recent?where=cents=8812`,
+  `${BASE_PATH}/search?q=token&mentions=newest`,
 ])("%s reveals nothing of hidden payloads", async (text) => {
-  const page = await open(`/search?q=${encodeURIComponent(text)}`, { showPayloads: false });
-  expect(readIds(page)).toEqual([]);
-  expect(page.body).not.toContain('id="mentions"');
+  for (const more of ["", "&mentions=newest"]) {
+    const page = await open(searchPath(text) + more, { showPayloads: false });
+    expect(readIds(page)).toEqual([]);
+  }
 });
 
 test.each([LINK, "order:8812", "<pat@example.com>", '"orderId": 8812,'])(
@@ -202,11 +192,11 @@ test.each([LINK, "order:8812", "<pat@example.com>", '"orderId": 8812,'])(
   },
 );
 
-test.each(DRIVERS)("on $driver, errors, times and near tags are found", async (driver) => {
+test.each(DRIVERS)("on $driver, errors, mentions and near tags are found", async (driver) => {
   const app = driver.open(fixture.url);
   onTestFinished(() => app.close());
-  for (const text of ["550 (5.1.1)", "2020-01-01 10:00:03"])
-    expect(await search(text, "/search", { db: app.db })).toEqual([JOB]);
+  for (const text of ["550 (5.1.1)", "tenant:acme 8812"])
+    expect(await search(text, { db: app.db })).toEqual([JOB]);
   expect((await open("/search?q=tenant:amce", { db: app.db })).text).toContain("mean tenant:acme");
 });
 
@@ -216,7 +206,7 @@ test("several ids find their jobs", async () => {
 
 test("an error group's id finds its jobs", async () => {
   const id = /error=([\da-f]+)/.exec((await open("/")).body)?.[1] ?? "";
-  expect(await search(id)).toEqual([JOB]);
+  expect(await search(`error:${id}`)).toEqual([JOB]);
 });
 
 test("a schedule finds its latest job", async () => {
@@ -243,4 +233,17 @@ test("the error of a retry is found behind any number of newer jobs", async () =
   expect(await search("Error: Webhook failed: 503")).toEqual(
     retries.map(({ id }) => id).toReversed(),
   );
+});
+
+test.each([
+  ["SmtpError: 550 (5.1.1)", "Failed jobs: SmtpError: 550", 1],
+  ["tenant:acme 550", "Failed jobs: SmtpError: 550", 1],
+  ["webhook failed", "Retrying jobs: Error: Webhook failed: 503", 2],
+])("%s links to its error group", async (text, label, jobs) => {
+  const { body } = await open(searchPath(text));
+  const [item = "", ...others] =
+    /id="error-groups">.*?<\/ul>/s.exec(body)?.[0].match(/<li>.*?<\/li>/gs) ?? [];
+  expect([toText(item), others]).toEqual([expect.stringContaining(label), []]);
+  const list = await open(resolveLink("/search", /href="([^"]*)"/.exec(item)?.[1] ?? ""));
+  expect(readIds(list)).toHaveLength(jobs);
 });

@@ -4,12 +4,12 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { createDashboard, nodeListener } from "drizzle-queue/dashboard";
 import { expect, onTestFinished, test, vi } from "vitest";
-import { chromiumPath, openBrowser } from "../support/browser.js";
-import { openFixture } from "../support/fixture.js";
-import { queue } from "./fixture.js";
+import { chromiumPath, openBrowser } from "../../support/browser.js";
+import { openFixture } from "../../support/fixture.js";
+import { queue } from "../fixture.js";
 
 test.skipIf(chromiumPath === undefined)(
-  "in Chromium, a search continues by itself only without an exact match, and survives an error and Back",
+  "in Chromium, a search continues by itself unless a key matches, and survives an error and Back",
   async () => {
     const fixture = await openFixture();
     onTestFinished(() => fixture.close());
@@ -23,7 +23,7 @@ test.skipIf(chromiumPath === undefined)(
     onTestFinished(() => clock.mockRestore());
     const query = fixture.pool.query.bind(fixture.pool) as (...args: unknown[]) => unknown;
     vi.spyOn(fixture.pool, "query").mockImplementation((...args: unknown[]) => {
-      if (!JSON.stringify(args[0]).includes("scan_payloads")) return query(...args);
+      if (!JSON.stringify(args[0]).includes("scan_jobs")) return query(...args);
       skippedMs += 1_000;
       return isFailing
         ? query("set local statement_timeout = 1; select pg_sleep(9)")
@@ -36,13 +36,18 @@ test.skipIf(chromiumPath === undefined)(
     await using browser = await openBrowser();
     const page = await browser.newPage();
     const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/search?q=`;
-    const readRows = () => page.locator("tbody a small").allTextContents();
+    const readRows = () => page.locator("tbody a > small").allTextContents();
 
     await page.goto(`${url}ord-7`);
     await page.getByText("Searched back to the oldest job.").waitFor();
     expect(await readRows()).toEqual(["#20000", "#10000"]);
 
     await page.goto(`${url}7`);
+    await page.getByText("Searched back to the oldest job.").waitFor();
+    expect(await readRows()).toEqual(["#7", "#20000", "#10000"]);
+
+    await fixture.rows("update queue_jobs set idempotency_key = 'ord' where id = 7");
+    await page.goto(`${url}ord`);
     await page.getByText("Search further").waitFor();
     expect(await readRows()).toEqual(["#7", "#20000"]);
 

@@ -2,9 +2,9 @@
 import { createQueue, defineJob } from "drizzle-queue";
 import { afterAll, beforeAll, expect, test } from "vitest";
 import { z } from "zod";
-import { runInProcess } from "../cli/in-process.js";
-import { openFixture } from "../support/fixture.js";
-import { browse, type PageResponse, resolveLink } from "./fixture.js";
+import { runInProcess } from "../../cli/in-process.js";
+import { openFixture } from "../../support/fixture.js";
+import { browse, type PageResponse, resolveLink } from "../fixture.js";
 
 const fixture = await openFixture();
 afterAll(() => fixture.close());
@@ -41,12 +41,13 @@ async function followLinks(path: string): Promise<readonly PageResponse[]> {
 
 test.each([
   ["/search?q=8812", [3, 2, 1]],
-  ["/search?q=order 8812", [3, 2, 1]],
+  ["/search?q=order 8812", [3, 1]],
   ["/search?q=ord-8812", [2]],
   ["/search?q=ord-8812,", [2]],
-  ["/search?q=sendReceipt 8812", [3, 1]],
-  ["/search?q=mailReceipt 8812", [3, 1]],
-  ["/jobs?status=failed&q=charge 8812", [2]],
+  ["/search?q=sendReceipt 8812", [3]],
+  ["/search?q=8812 name:sendReceipt", [3, 1]],
+  ["/search?q=status:queued charge 8812", [2]],
+  ["/search?q=status:failed 8812", []],
   ["/search?q=881", []],
   ["/search?q=common", Array.from({ length: 60 }, (_, nth) => 160 - nth)],
 ])("the links of %s lead to its mentions", async (path, ids) => {
@@ -58,15 +59,15 @@ test.each([
 
 test("shows the exact match without a scan, and then each matching field as text", async () => {
   const [first, second] = await followLinks("/search?q=8812");
-  expect(first?.text).toMatch(/charge #8812.*Jobs that mention 8812 Search payloads/);
+  expect(first?.text).toMatch(/charge #8812.*Jobs that mention 8812 Search for mentions/);
   expect(second?.text).toMatch(/orderId : 8812.*&lt;i&gt; : ORD-8812 &lt;b&gt;/);
 });
 
-test("without showPayloads, neither offers nor runs the search", async () => {
-  expect((await browse(fixture).get("/search?q=8812")).text).not.toContain("mention");
-  expect((await browse(fixture).get("/search?q=8812&mentions=newest")).status).toBe(403);
-  for (const path of ["/jobs", "/recent"])
-    expect(readIds(await browse(fixture).get(`${path}?q=8812&mentions=newest`))).toEqual([]);
+test("without showPayloads, searches everything but the payloads", async () => {
+  const find = (q: string) => browse(fixture).get(`/search?q=${q}&mentions=newest`);
+  expect((await find("8812")).text).toMatch(/Payloads are hidden.*None found/);
+  expect(readIds(await find("sendReceipt"))).toEqual([4, 3]);
+  expect((await find("sendReceipt")).body).not.toContain("orderId");
 });
 
 test.each(["q=a&mentions=x", "q=a&mentions=", "q=a&mentions=1.5", "q=%00&mentions=newest"])(
@@ -81,6 +82,7 @@ const run = (line: string) => runInProcess(line.split(" "), fixture.url);
 test.each([
   ["8812", [3, 2, 1], null],
   ["8812 --name charge", [2], null],
+  ["orderId=8812", [3, 1], null],
   ["8812 --limit 2", [3, 2], "2"],
   ["8812 --after 2", [1], null],
 ])("jobs --mentions %s lists %j", async (flags, ids, next) => {
@@ -96,7 +98,7 @@ test.each(["", " --json"])("jobs --mentions%s shows fields only with --payload",
 });
 
 test.each([
-  ["jobs --mentions 8812 --status failed", "cannot be combined with --status"],
+  ["jobs --mentions 8812 --status failed", "Put filters in its text"],
   ["jobs --mentions=", "The search text must"],
   ["cancel --mentions 8812 --yes", "--mentions"],
   ["requeue --mentions 8812 --yes", "--mentions"],
@@ -109,9 +111,8 @@ test("job points to the search if a number is not an id", async () => {
   expect(output + errors).toMatch(/drizzle-queue jobs .*--mentions 88120/);
 });
 
-test.each([
-  ["acme 8812", "The word acme was taken as a label, and does not narrow the search"],
-  ["8812 acme", "must occur together, in this order. You can also search for 8812 or acme alone"],
-])("the search for %s says how it read the words", async (text, note) => {
-  expect((await browser.get(`/search?q=${text}`)).text).toContain(note);
+test("a search for several words offers each alone", async () => {
+  expect((await browser.get("/search?q=8812 acme")).text).toContain(
+    "A job must have every word. You can also search for 8812 or acme alone",
+  );
 });

@@ -1,10 +1,11 @@
 import { createQueue, defineJob } from "drizzle-queue";
 import { createAdmin } from "drizzle-queue/admin";
-import { afterAll, afterEach, describe, expect, test } from "vitest";
+import { afterAll, afterEach, describe, expect, test, vi } from "vitest";
 import { z } from "zod";
-import { openFixture } from "../support/fixture.js";
-import { openPageCountingSession } from "../support/pages-read.js";
-import { browse, insertFinished } from "./fixture.js";
+import { openFixture } from "../../support/fixture.js";
+import { openPageCountingSession } from "../../support/pages-read.js";
+import { browse, insertFinished } from "../fixture.js";
+import { search as searchAll, searchPath } from "./results.js";
 
 const fixture = await openFixture();
 const { db } = fixture;
@@ -25,8 +26,8 @@ const queue = createQueue({
 const admin = createAdmin({ queue });
 
 /** The default dashboard of the fixture defines none of these jobs, like a plain `studio`. */
-const search = async (q: string, more = {}): Promise<string> =>
-  (await browse(fixture).get(`/search?${new URLSearchParams({ q, ...more }).toString()}`)).text;
+const search = async (q: string): Promise<string> =>
+  (await browse(fixture).get(searchPath(q))).text;
 const listedIds = (text: string): number[] => (text.match(/(?<=[a-z] #)\d+/g) ?? []).map(Number);
 const finish = (id: number, outcome: string): Promise<unknown> =>
   fixture.rows(
@@ -59,7 +60,7 @@ describe("search", () => {
     "%s matches nothing",
     async (text) => {
       await queue.enqueueNow(db, "invoice", "secret", { idempotencyKey: "k", context: "a" });
-      expect(await search(text)).toContain("No jobs found");
+      expect(await search(text)).toContain("No job has this as its id");
     },
   );
 
@@ -78,8 +79,7 @@ describe("search", () => {
     await fixture.rows(`insert into queue_processed_keys (job_id, name, idempotency_key)
       select id, name, idempotency_key from queue_jobs where outcome = 'done'; analyze`);
     expect(listedIds(await search("INV-7"))).toEqual(ids.toReversed());
-    expect(listedIds(await search("INV-7", { tenant: 'b":c' }))).toEqual([ids[1]]);
-    // Reading the 10,000 newest jobs takes most of these pages.
+    expect(listedIds(await search(String.raw`INV-7 tenant:"b\":c"`))).toEqual([ids[1]]);
     for (const [table, maxPages] of Object.entries({ queue_jobs: 800, queue_processed_keys: 60 })) {
       const session = openPageCountingSession(fixture, table);
       const get = () => browse(fixture, { db: session.db }).get("/search?q=INV-7");
@@ -96,9 +96,9 @@ describe("search", () => {
   ])("finds the debounce key %j, also after the job has failed", async (key, text) => {
     const { id } = await queue.enqueueNow(db, "sync", key, { context: "acme" });
     await queue.enqueueNow(db, "sync", "other", { context: "acme" });
-    expect(listedIds(await search(text))).toEqual([id]);
+    expect(listedIds((await browse(fixture, { queue }).get(searchPath(text))).text)).toEqual([id]);
     await finish(id, "failed");
-    expect(listedIds(await search(text))).toEqual([id]);
+    expect(await searchAll(browse(fixture), text)).toEqual([id]);
   });
 
   test("finds the jobs whose key a later job took over", async () => {
@@ -110,7 +110,7 @@ describe("search", () => {
     const failed = (await queue.enqueueNow(db, "unique", "k")).id;
     await finish(failed, "failed");
     const { id } = await queue.enqueueNow(db, "unique", "k");
-    expect(listedIds(await search("k"))).toEqual([id, failed, done]);
+    expect(await searchAll(browse(fixture), "k")).toEqual([id, done, failed]);
     await fixture.rows(`delete from queue_jobs where id = ${done}`);
     expect(await search("k")).toContain(`unique #${done} Key k Pruned. done`);
   });
@@ -123,6 +123,14 @@ describe("search", () => {
       expect(await search(text)).toMatch(
         /INV-7 \(tenant acme\) Deleted\. Its key is still in use\. failed/,
       );
+    for (const [filter, isShown] of [
+      ["tenant:acme", true],
+      ["status:failed name:invoice", true],
+      ["tenant:beta", false],
+      ["status:done", false],
+      ["queue:default", false],
+    ] as const)
+      expect((await search(`${id} ${filter}`)).includes("Deleted."), filter).toBe(isShown);
     // The pruned job's id now belongs to an unrelated job.
     const reused = await enqueueKey("unrelated");
     await fixture.rows(`insert into queue_processed_keys (job_id, name, idempotency_key, result)
@@ -164,7 +172,11 @@ describe("lists", () => {
     expect(listedIds(await recent("?queue=mails"))).toEqual([mail]);
     expect(listedIds(await recent(`?tag=customer%3Dacme&before=${mail}`))).toEqual([tagged]);
     await addNewerJobs(20_000);
-    const { body, text } = await browse(fixture).get("/recent?queue=mails");
+    let nowMs = performance.now();
+    const clock = vi.spyOn(performance, "now").mockImplementation(() => (nowMs += 501));
+    const { body, text } = await browse(fixture)
+      .get("/recent?queue=mails")
+      .finally(() => clock.mockRestore());
     expect(text).toContain("No matches among the 20,000 jobs searched. Search further");
     const next = /rel="next" href="([^"]*)"/.exec(body)?.[1]?.replaceAll(/&(amp|#38);/g, "&");
     expect(listedIds(await recent(String(next)))).toEqual([mail]);
