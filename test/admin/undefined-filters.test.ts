@@ -93,7 +93,7 @@ describe.each(DRIVERS)("on $driver", ({ open }) => {
 });
 
 test.each([
-  ..."name queue status error phase since until enqueued-since enqueued-until where tag"
+  ..."name queue status error phase since until enqueued-since enqueued-until where tag limit-key"
     .split(" ")
     .map((flag) => `cancel --enqueued-since 1h --include-scheduled --${flag}=`),
   "cancel --include-scheduled --tag tenant=",

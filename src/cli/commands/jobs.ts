@@ -58,9 +58,8 @@ const FILTER_OPTIONS = {
   ...unfinishedJobOptions,
   ...errorGroupOption,
 };
-/** These list the jobs of an incident that `doctor` or `status` reports. */
+/** This lists the jobs of an incident that `doctor` or `status` reports. */
 const INCIDENT_OPTIONS = {
-  "limit-key": stringOption("key", "Filter by limit key"),
   behind: stringOption("id", "Only the other jobs with this job's ordering key"),
 };
 const PAGE_OPTIONS = {
@@ -103,13 +102,8 @@ Jobs waiting for an earlier job with the same ordering key are listed last, as "
   async run({ options, open, target: { tables } }) {
     if (options.mentions !== undefined)
       return listMentions(open, tables, options.mentions, options);
-    const { "limit-key": limitKey } = options;
     const behind = parseIntegerOption("--behind", options.behind);
-    const filters = {
-      ...parseFilterOptions(options),
-      behind,
-      ...(limitKey !== undefined && { limitKey }),
-    };
+    const filters = { ...parseFilterOptions(options), behind };
     const status = parseStatusOption(options, JOB_STATES);
     const key = parseKeyOptions(options, status);
     if (key !== undefined) return listJobsByKey(await open(), tables, key, options);

@@ -5,7 +5,7 @@ import type {
   ByOrderingKey,
   ByTags,
   JobPhase,
-  StateFilters,
+  JobSelection,
 } from "../../admin/index.js";
 import { parsePayloadConditions } from "../../admin/jobs/payload-filters.js";
 import { findStatus, getImpliedStatus, STATUS_BY_PHASE } from "../../admin/jobs/state-filters.js";
@@ -52,9 +52,8 @@ export const unfinishedJobOptions = {
 } as const satisfies CommandOptions;
 
 /** Parses the filters that combine with a state or with tags. The admin API validates them. */
-export const parseFilterOptions = (
-  options: FilterOptionValues,
-): StateFilters & Pick<ByTags, "name" | "queue" | "error"> => ({
+export const parseFilterOptions = (options: FilterOptionValues): Omit<JobSelection, "status"> => ({
+  ...(options["limit-key"] !== undefined && { limitKey: options["limit-key"] }),
   name: options.name,
   queue: options.queue,
   error: options.error,
@@ -94,6 +93,7 @@ export const filterOptions = (states: readonly JobState[]) =>
     status: stringOption("state", `Filter by state: ${formatAlternatives(states)}`),
     name: stringOption("name", "Filter by job name"),
     queue: stringOption("queue", "Filter by queue"),
+    "limit-key": stringOption("key", "Filter by limit key"),
     ...timeRangeOptions(states.includes("queued") ? "are due, started or finished" : "finished"),
     ...SEARCH_OPTIONS,
   }) as const satisfies CommandOptions;
@@ -110,8 +110,11 @@ export const tagOption = {
 type TagOptionValues = OptionValues<typeof tagOption>;
 
 /** Parses `--tag` into the `tags` of a filter. Undefined if the option is absent. */
-export const parseTagOption = ({ tag }: TagOptionValues): Pick<ByTags, "tags"> | undefined =>
-  tag && { tags: parseTagPairs(tag) };
+export function parseTagOption(options: FilterOptionValues): Pick<ByTags, "tags"> | undefined {
+  if (options.tag && options["limit-key"] !== undefined)
+    throw new UsageError("--tag cannot be combined with --limit-key.");
+  return options.tag && { tags: parseTagPairs(options.tag) };
+}
 
 export const errorGroupOption = {
   error: stringOption("error", 'Filter failed or --retrying jobs by error group (see "failures")'),
@@ -164,6 +167,7 @@ type FilterOptionName =
   | keyof typeof keyOptions
   | "name"
   | "queue"
+  | "limit-key"
   | "status"
   | "error"
   | "since"

@@ -231,3 +231,12 @@ describe("a job with steps", () => {
     expect(await fixture.rows("select kind from queue_steps")).toEqual([{ kind: "start" }]);
   });
 });
+
+test("cancel --limit-key changes only the jobs of that key", async () => {
+  await fixture.rows(`insert into queue_jobs (queue, name, payload, fair_key, line_checked_at)
+    select 'default', 'report', '{}', key, now() from unnest(array['acme', 'bolt', null]) as key`);
+  const withTag = await run("cancel", "--limit-key", "acme", "--tag", "tenant=acme");
+  expect([withTag.code, await statuses()]).toEqual([2, ["queued", "queued", "queued"]]);
+  expect((await run("cancel", "--limit-key", "acme")).code).toBe(0);
+  expect(await statuses()).toEqual(["cancelled", "queued", "queued"]);
+});
