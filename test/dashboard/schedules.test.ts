@@ -81,7 +81,7 @@ test("shows a last due time only if it was an occurrence", async () => {
   );
   expect(await page()).not.toContain(" ago");
   for (const text of [await page(), (await runInProcess(["schedules"], fixture.url)).output])
-    expect(text).toContain("not since 2020-01-01 00:00:00 UTC");
+    expect(text).not.toContain("2020");
   await rows("update queue_schedules set last_due_at = '2020-01-01Z' where name = 'plain'");
   expect(await page()).toContain(" ago");
 });
@@ -106,7 +106,7 @@ test.for([
     expect(brief.text).toMatch(/ ago #1 /);
     const long = await pauseAndResume(1);
     expect(long.after).not.toEqual(long.before);
-    expect(long.text).toMatch(/not since [\d :-]+ UTC #1 /);
+    expect(long.text).toContain(`${zone} #1 `);
   },
 );
 
@@ -131,6 +131,17 @@ test.for([
     expect(new Set(pages.flat()).size).toBe(count);
   },
 );
+
+test.for([
+  ["queue_schedules", { name: "plain" }],
+  ["queue_user_schedules", { name: "report", key: "ada" }],
+] as const)("a run by hand is marked in %s, until the next occurrence", async ([table, target]) => {
+  await storeUserSchedule();
+  const { text } = await run(target.name, target);
+  expect(text.match(/Run by hand/g)).toHaveLength(1);
+  await rows(`update ${table} set last_due_at = date_trunc('second', now()) + interval '1 minute'`);
+  expect((await browser.get("/schedules")).text).not.toContain("by hand");
+});
 
 test("runs a paused schedule now, and changes only its latest job", async () => {
   await admin.pauseSchedule(db, "plain");
@@ -225,15 +236,15 @@ test.for([
   ["status = 'queued'", /#\d+ queued enqueued /],
   [
     "available_at = now() + interval '1 hour', waits_for = 'retry', last_error = 'Error: no paper'",
-    /#\d+ retrying .* Error: no paper All/,
+    /#\d+ retrying .* Error: no paper Run by hand/,
   ],
   [
     "status = 'failed', outcome = 'failed', finished_at = now() - interval '5 minutes', last_error = 'Error: no paper'",
-    /#\d+ failed 5 min ago Error: no paper All/,
+    /#\d+ failed 5 min ago Error: no paper Run by hand/,
   ],
   [
     "status = 'done', outcome = 'done', finished_at = now() - interval '5 minutes', last_error = 'Error: no paper'",
-    /#\d+ done 5 min ago All/,
+    /#\d+ done 5 min ago Run by hand/,
   ],
 ] as const)("shows the outcome of a latest job with %s", async ([change, expected]) => {
   await storeUserSchedule();

@@ -1,8 +1,8 @@
 /** The commands that list schedules and user schedules. */
 
 import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
-import { formatRelativeTime, formatTime, formatUtc } from "../../feature-admin/format.js";
-import { describeLastDue, isOverdue } from "../../features/schedules/admin.js";
+import { formatRelativeTime, formatTime } from "../../feature-admin/format.js";
+import { getLastOccurrence, isOverdue } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import { defineCommand, parseIntegerOption, stringOption } from "../command.js";
 import { widen } from "../terminal/output.js";
@@ -24,9 +24,8 @@ If an unpaused schedule is long overdue, no scheduler is running or it was remov
       all: await admin.listSchedules(tx),
     }));
     const last = (schedule: StoredSchedule): string => {
-      const [prefix, dueAt] = describeLastDue(schedule) ?? [];
-      if (dueAt === undefined) return "";
-      return prefix ? prefix + formatUtc(dueAt) : formatTime(dueAt, now);
+      const dueAt = getLastOccurrence(schedule);
+      return dueAt ? formatTime(dueAt, now) : "";
     };
     const next = ({ pausedAt, nextDueAt, endAt }: StoredSchedule): string => {
       if (pausedAt !== null) return `paused since ${formatTime(pausedAt, now)}`;

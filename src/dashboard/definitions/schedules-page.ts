@@ -1,6 +1,6 @@
 /** The page that lists schedules: those defined in code, and those created at run time. */
 import type { StoredSchedule, StoredUserSchedule } from "../../admin/index.js";
-import { describeLastDue, isOverdue } from "../../features/schedules/admin.js";
+import { getLastOccurrence, isOverdue } from "../../features/schedules/admin.js";
 import { describeZoneAndBounds } from "../../features/schedules/timing.js";
 import {
   type LatestJob,
@@ -19,12 +19,9 @@ import {
   headings,
   hiddenInput,
   relativeTime,
-  timeElement,
 } from "../ui/widgets.js";
 
 type Schedule = StoredSchedule | StoredUserSchedule;
-/** Undefined if the job is gone, and null if the role may not read all of it. */
-type FoundJob = LatestJob | undefined | null;
 
 /** Lists each schedule with its pattern, its due times and the outcome of its latest job. */
 export async function schedulesPage(request: PageRequest): Promise<Page> {
@@ -43,16 +40,12 @@ ${userSchedules}`,
   };
 }
 
-function scheduleTable(
-  request: PageRequest,
-  all: readonly Schedule[],
-  { jobs }: ScheduleList,
-): Markup {
+function scheduleTable(request: PageRequest, all: readonly Schedule[], list: ScheduleList): Markup {
   const isUsers = all.some((schedule) => "key" in schedule);
   return html`<table class="schedules" aria-labelledby="${isUsers ? "users" : "title"}">
 <thead><tr>${headings(isUsers ? "Job and key" : "Schedule", "Next", "Pattern", "Last due", "Latest job")}
 ${headings(request.mayAct && ACTION_HEADING)}</tr></thead>
-<tbody>${all.map((schedule) => scheduleRow(request, schedule, jobs && jobs.find(({ id }) => id === schedule.lastJobId)))}</tbody>
+<tbody>${all.map((schedule) => scheduleRow(request, schedule, list))}</tbody>
 </table>`;
 }
 
@@ -96,25 +89,32 @@ function nameCell(schedule: Schedule, now: Date): Markup {
 ${problem && html`<span class="error">${problem}</span>`}</th>`;
 }
 
+const manualRunNote = (schedule: Schedule, at: Date, now: Date): Markup | false =>
+  Number(at) > Number(getLastOccurrence(schedule)) &&
+  html`<small class="reason">Run by hand ${relativeTime(at, now)}</small>`;
+
 /** Only the latest job is stored, so the link to the others says that it selects them by name. */
-function latestJobCell(request: PageRequest, schedule: Schedule, job: FoundJob): Markup {
+function latestJobCell(request: PageRequest, schedule: Schedule, list: ScheduleList): Markup {
   const { now, paths, schedules } = request;
   const id = schedule.lastJobId;
+  const job = list.jobs?.find((each) => each.id === id);
+  const manualAt = list.manualRuns.get(Number(id));
   const name = "key" in schedule ? schedule.name : (schedules.get(schedule.name)?.job ?? job?.name);
-  return html`<td>${id === null ? "None yet" : html`<a href="${paths.to({ page: "job", id })}">#${id}</a> ${job !== null && describeOutcome(job, now)}`}
+  return html`<td>${id === null ? "None yet" : html`<a href="${paths.to({ page: "job", id })}">#${id}</a> ${list.jobs && describeOutcome(job, now)}`}
+${manualAt && manualRunNote(schedule, manualAt, now)}
 ${name && html`<small class="reason"><a href="${paths.listUrl({ name })}">All ${name} jobs</a></small>`}</td>`;
 }
 
-function scheduleRow(request: PageRequest, schedule: Schedule, job: FoundJob): Markup {
+function scheduleRow(request: PageRequest, schedule: Schedule, list: ScheduleList): Markup {
   const { now, mayAct } = request;
   const { nextDueAt, pausedAt } = schedule;
-  const [prefix, lastDueAt] = describeLastDue(schedule) ?? [];
+  const lastDueAt = getLastOccurrence(schedule);
   return html`<tr>
 ${nameCell(schedule, now)}
 <td>${pausedAt === null && nextDueAt && relativeTime(nextDueAt, now)}</td>
 <td>${schedule.cron && html`<code>${schedule.cron}</code> <small>${describeZoneAndBounds(schedule)}</small>`}</td>
-<td>${prefix}${lastDueAt && (prefix ? timeElement(lastDueAt) : relativeTime(lastDueAt, now))}</td>
-${latestJobCell(request, schedule, job)}
+<td>${lastDueAt && relativeTime(lastDueAt, now)}</td>
+${latestJobCell(request, schedule, list)}
 ${mayAct && actionsCell(request, schedule)}
 </tr>`;
 }

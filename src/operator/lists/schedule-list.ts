@@ -1,6 +1,7 @@
 /** The schedules in code and a page of user schedules, with their latest jobs. */
 
 import type { TaggedJob } from "../../admin/jobs/tag-lookup.js";
+import { pgIntArray, statement } from "../../db/statements/statement.js";
 import { toExecutor } from "../../feature-admin/arguments.js";
 import {
   emptyIfNotGranted,
@@ -28,7 +29,19 @@ export interface ScheduleList {
   readonly next: UserScheduleFilter["after"];
   /** The latest jobs that are still known. Null if the role may not read all of a job. */
   readonly jobs: readonly LatestJob[] | null;
+  /** When each schedule was last run by hand, by the id of its latest job. */
+  readonly manualRuns: ReadonlyMap<number, Date>;
 }
+
+const manualRunsSql = (table: string, condition: string): string => `
+  select last_job_id::text as id, date_part('epoch', last_manual_run_at) * 1000::float8 as ms
+  from ${table} where last_manual_run_at is not null and ${condition}`;
+
+const LIST_MANUAL_RUNS = statement("list_manual_runs", manualRunsSql("{schedules}", "true"));
+const LIST_MANUAL_USER_RUNS = statement(
+  "list_manual_user_runs",
+  manualRunsSql("{userSchedules}", "id = any($ids::text::bigint[])"),
+);
 
 type ListFilter = Pick<UserScheduleFilter, "after"> & { readonly key: string };
 
@@ -44,7 +57,13 @@ export async function readScheduleList(
   const ids = [...schedules, ...page.userSchedules].flatMap(({ lastJobId }) => lastJobId ?? []);
   const mayRead = ids.length > 0 && (await canReadTable(executor, tables, "jobs"));
   const latest = mayRead ? await findJobsOrRecords({ executor, tables }, ids) : null;
-  return { schedules, ...page, jobs: latest && [...latest.values()].map(withDate) };
+  const runs = ids.length > 0 ? [...(await executor.run(LIST_MANUAL_RUNS(tables)))] : [];
+  const userIds = pgIntArray(page.userSchedules.map(({ id }) => id));
+  // Apps without user schedules do not grant their table.
+  if (page.userSchedules.length > 0)
+    runs.push(...(await executor.run(LIST_MANUAL_USER_RUNS(tables, { ids: userIds }))));
+  const manualRuns = new Map(runs.map(({ id, ms }) => [Number(id), epochMsToDate(Number(ms))]));
+  return { schedules, ...page, jobs: latest && [...latest.values()].map(withDate), manualRuns };
 }
 
 async function readUserPage(

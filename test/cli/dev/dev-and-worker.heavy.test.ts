@@ -190,9 +190,7 @@ test("dev, the studio and run-schedule run a schedule now, and the schedules com
   expect(await runNow(studio)).toContain("Enqueued.");
   const listing = await startCli(folder, ["schedules", "--url", fixture.url]);
   // A run by hand is no occurrence, so the schedule has not been due since it was registered.
-  await expect
-    .poll(listing.output, SLOW)
-    .toMatch(/yearly +0 0 1 1 \* Asia\/Tokyo +(\S+ )+ +not since .* UTC +2\n/);
+  await expect.poll(listing.output, SLOW).toMatch(/yearly +0 0 1 1 \* Asia\/Tokyo +(\S+ )+ +2\n/);
   const command = await startCli(folder, [
     "run-schedule",
     "yearly",
