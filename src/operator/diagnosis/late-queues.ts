@@ -27,13 +27,15 @@ interface LateQueue {
   /** The first due jobs of each throttled key, and those of all other keys together. */
   readonly groups: readonly {
     readonly heldKey: string | null;
-    /** For the limit key of the oldest job, if it has one. */
+    /** This and the count are for the limit key of the oldest job, if it has one. */
     readonly usage: LimitUsageJson | null;
     readonly jobs: number;
     readonly isAtLeast: boolean;
     readonly oldestMs: number | string;
   }[];
 }
+
+type Group = LateQueue["groups"][number];
 
 const READ_QUEUE_DELAYS = statement(
   "read_queue_delays",
@@ -45,14 +47,14 @@ const READ_QUEUE_DELAYS = statement(
       'jobs', jobs, 'isAtLeast', is_cut, 'oldestMs', date_part('epoch', since) * 1000::float8)
     from (
       select late.queue, case when key = any(late.held) then key end as held_key, (array_agg(key order by since, id))[1] as key,
-        count(*) as jobs, bool_or(bool_or(is_last)) over () as is_cut, min(since) as since
-      from generate_series(0, 9) as level (priority) cross join lateral (
+        (array_agg(key_jobs order by since, id))[1] as jobs, bool_or(bool_or(is_last)) over () as is_cut, min(since) as since
+      from (select *, count(*) over (partition by key) as key_jobs from generate_series(0, 9) as level (priority) cross join lateral (
         select *, row_number() over () = late.depth as is_last from (
           select id, ${displayLimitKeySql()} as key, greatest(available_at, started_at) as since from {jobs}
           where queue = late.queue and priority = level.priority and ${isReady()} and ${isDue()} and ${hasNoLease()}
           order by available_at, id limit late.depth
         ) as first
-      ) as job group by held_key
+      ) as job) as job group by held_key
     ) as target order by jobs desc
   ))::text as found
   from jsonb_to_recordset($queues::text::jsonb) as late (queue text, held text[], depth int)`,
@@ -100,26 +102,42 @@ function explainQueue(
   served: readonly JobCounts[],
   late: readonly JobCounts[],
 ): readonly Incident[] {
-  const free = groups.find(({ heldKey }) => heldKey === null);
   const inForce = isApplied === false ? { ...usage, running: null, starts: null } : usage;
-  const cause = findCause(reading, inForce, free?.usage);
+  const cause = findCause(reading, inForce, groups.find(({ heldKey }) => heldKey === null)?.usage);
   const select = (names: readonly JobCounts[]): readonly JobSet[] =>
     selectJobs(reading, widenToBacklogs(reading, names), "due");
   if (cause.reason === "held") return [toWaitNote({ queue }, cause, select(served))];
-  const names = late.length > 1 ? served : late;
-  const name = names.length === 1 && !hasUnreadJobs(reading, queue) ? names[0]?.name : undefined;
-  const others = toWaitNote({ queue, name }, cause, select(names));
-  const ofKeys = groups.flatMap(({ heldKey: limitKey, usage: own, oldestMs, ...count }) => {
-    const oldestDueAt = epochMsToDate(oldestMs);
-    if (limitKey === null || !isLate(reading, queue, oldestDueAt)) return [];
+  const toKeyNote = (group: Group, wait: WaitCause, limitKey: string): Incident => {
     const filter = { status: "queued", phase: "due", queue, limitKey } as const;
-    return toWaitNote({ queue }, findCause(reading, own), [{ filter, count, oldestDueAt }]);
-  });
-  const areOthersLate = groups.some(
-    (each) => each === free && isLate(reading, queue, epochMsToDate(each.oldestMs)),
+    const count = { jobs: group.jobs, isAtLeast: group.isAtLeast };
+    return toWaitNote({ queue }, wait, [
+      { filter, count, oldestDueAt: epochMsToDate(group.oldestMs) },
+    ]);
+  };
+  const lateGroups = groups.filter((each) => isLate(reading, queue, epochMsToDate(each.oldestMs)));
+  const ofKeys = lateGroups.flatMap((each) =>
+    each.heldKey === null ? [] : toKeyNote(each, findCause(reading, each.usage), each.heldKey),
   );
-  return ofKeys.length === 0 || areOthersLate ? [...ofKeys, others] : ofKeys;
+  if (ofKeys.length === 0) {
+    const names = late.length > 1 ? served : late;
+    const name = names.length === 1 && !hasUnreadJobs(reading, queue) ? names[0]?.name : undefined;
+    return [toWaitNote({ queue, name }, cause, select(names))];
+  }
+  // No list leaves out the throttled keys, so the other jobs are counted only if one key delays them.
+  const others = lateGroups
+    .filter(({ heldKey }) => heldKey === null)
+    .map((group) =>
+      cause.reason === "limited" && cause.limitKey !== null
+        ? toKeyNote(group, cause, cause.limitKey)
+        : addDueList(toWaitNote({ queue }, cause, [])),
+    );
+  return [...ofKeys, ...others];
 }
+
+const addDueList = (note: Incident): Incident => {
+  const options = { status: "queued", phase: "due", queue: note.queue };
+  return { ...note, actions: [...note.actions, { command: "jobs", options }] };
+};
 
 function toWaitNote(
   subject: Readonly<{ queue: string; name?: string | undefined }>,

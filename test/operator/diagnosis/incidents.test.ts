@@ -165,6 +165,18 @@ const CASES: Readonly<Record<Exclude<Cause, "hidden">, readonly [Case, ...Case[]
         "insert into queue_limits (queue, max_running, running) select 'mails', 1, jsonb_agg(id) from queue_jobs where status = 'running'",
       ],
     },
+    {
+      says: "the limit of key initech: 1 at once. 3 jobs are waiting, the oldest for 12 min.",
+      rating: "hint backlog",
+      rows: [
+        WORKER,
+        jobs(1, { ...ofKey("initech", 1), ...leased(1, LATER) }),
+        counted(3, ofKey("initech", 12)),
+        jobs(4, ofKey("acme", 14)),
+        throttle("acme", 30),
+        "insert into queue_limits (queue, max_per_key, running) select 'mails', 1, jsonb_agg(id) from queue_jobs where status = 'running'",
+      ],
+    },
   ],
   due: [
     {
@@ -552,7 +564,9 @@ test("a throttled key does not hide that the other keys are behind too", async (
     jobs(9, ofKey("initech", 12)),
   ]);
   expect(await findOnOverview("Limit key acme")).toContain(" 2 jobs are waiting");
-  expect(await findOnOverview("is behind")).toContain("add workers");
+  const others = await findOnOverview("is behind");
+  expect(others).toMatch(/add workers.*phase=due.*View queued jobs/);
+  expect(others).not.toContain("are waiting");
   await fixture.rows("update queue_jobs set available_at = now() where fair_key = 'initech'");
   expect(await findOnOverview("is behind")).toBeUndefined();
 });
