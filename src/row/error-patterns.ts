@@ -131,15 +131,21 @@ const varyingBitSql = ({ isValue }: Part, nth: number): string => `coalesce((
  * 3. Map the fingerprints of those skeletons to their patterns, for all job names.
  *
  * @param filter The id by which the rows were selected, if any. They are then one group.
+ * @param evidence More rows with `outline`, `ending` and `name`, which only show what varies.
  */
-export const errorGroupCtes = (query: string, filter = "null::bigint"): string => `
+export const errorGroupCtes = (
+  query: string,
+  filter = "null::bigint",
+  evidence?: string,
+): string => `
   outlined_row as materialized (${query}),
   variant as materialized (
     select *, hashtextextended((${SKELETON_SQL})::text, 0) as skeleton from (
       select *, ${PIECES_SQL} as pieces from (
         select outline, name, case when ending is not null then ${ENDING_STATUS_SQL} end as ending,
           string_agg(${NO_STATUS_SQL}, ' ') as numbers
-        from outlined_row where ${filter} is null group by 1, 2, 3
+        from ${evidence ? `(select outline, ending, name from outlined_row union all ${evidence}) as seen` : "outlined_row"}
+        where ${filter} is null group by 1, 2, 3
       ) as job offset 0
     ) as split
   ),

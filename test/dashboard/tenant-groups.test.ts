@@ -93,6 +93,13 @@ describe.each([
     expect(groupsOf(await get(link))).toContain(">3</a>");
   });
 
+  test("lists its other tenants on its own page", async () => {
+    for (let n = 1; n <= 23; n++) await insert(`tenant-${n}`, 1, state);
+    const [, href = ""] = /href="([^"]*)">and 20 other jobs/.exec(groupsOf(await get("/"))) ?? [];
+    const cell = cellOf(await get(resolveLink("/", href)), "whose");
+    expect(cell?.match(/tenant-\d+ 1/g)).toHaveLength(23);
+  });
+
   test("comes before a smaller and later one", async () => {
     const time = "finished_at" in state ? "finished_at" : "started_at";
     for (const [n, error] of ["no ink", "no toner", "no paper"].entries())
@@ -131,6 +138,37 @@ describe.each([
     expect(page.text.match(/in a sample/g)).toHaveLength(1);
     expect((await get(`${path}&name=mail`)).text).toContain("Group by error");
     expect(cellOf(await get(`${path}&name=mail&count=all`), "whose")).toBe("acme 1");
+  });
+});
+
+describe("a group whose errors differ in a name", () => {
+  async function insertGroup(state: Columns): Promise<void> {
+    for (let n = 0; n < 22; n++) {
+      const last_error = `'Error: no account for Ivo P${String.fromCharCode(97 + n)}rk'`;
+      await insert(n < 5 ? "small" : "large", 1, { ...state, last_error });
+    }
+  }
+  const findTenantLink = async (tenant: string) =>
+    listLinks("/", groupsOf(await get("/"))).find((link) => link.includes(tenant)) ?? "";
+  const preview = async (path: string, action: string) =>
+    (await browse(fixture).post(path, { action, once: "2999-01-01" })).text;
+
+  test.each([
+    ["small", 5],
+    ["large", 17],
+  ])("stays whole among the failed jobs of the %s tenant", async (tenant, jobs) => {
+    await insertGroup(FAILED);
+    for (const path of [await findTenantLink(tenant), `/jobs?status=failed&tag=tenant=${tenant}`]) {
+      expect(cellOf(await get(path), "size")).toBe(String(jobs));
+      expect(await preview(path, "requeue:all")).toContain(`${jobs} jobs failed with errors like`);
+    }
+  });
+
+  test("stays whole in a preview of a tenant's retries", async () => {
+    await insertGroup(RETRYING);
+    const path = await findTenantLink("small");
+    expect(cellOf(await get(path), "size")).toBe("5");
+    expect(await preview(path, "cancel:all")).toContain("5 jobs failed with errors like");
   });
 });
 

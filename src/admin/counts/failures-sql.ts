@@ -23,7 +23,12 @@ import {
   omittedGroupsSql,
   SUMMARY_PAGE,
 } from "./group-pages-sql.js";
-import { type MainTenants, mainTenantsSql, TENANT_TAG_SQL } from "./main-tenants-sql.js";
+import {
+  GROUP_TENANTS_SQL,
+  type MainTenants,
+  mainTenantsSql,
+  TENANT_TAG_SQL,
+} from "./main-tenants-sql.js";
 
 /**
  * CTEs that list the (queue, job name) pairs with failed jobs, filtered by `$queue` and `$name`.
@@ -138,12 +143,26 @@ const OUTLINE_GROUPS_SQL = `
     select outline, ending, queue, name, tenant, count(*) as jobs, min(finished_at) as first_at, max(finished_at) as last_at
     from examined cross join lateral ${OUTLINED_SQL} group by 1, 2, 3, 4, 5`;
 
+/**
+ * The latest failures of the names in the CTE `examined`. One tenant may have too few jobs to show
+ * which parts of a message vary, so its share of a group would fall apart.
+ */
+export const LATEST_OUTLINES_SQL = `(
+    select outline, ending, name from (select distinct queue, name from examined) as source cross join lateral (
+      select last_error from {jobs} where ${FAILED_JOB_FILTER} ${ORDER_BY_LATEST_SQL} limit 1000
+    ) as job cross join lateral ${OUTLINED_SQL} limit 10000)`;
+
 /** Groups the CTE `examined` by error hash, and finds each group's most recent job in `jobs`. */
-export const groupFailuresSql = (ctes: string, isSampled: string, jobs: string): string =>
+export const groupFailuresSql = (
+  ctes: string,
+  isSampled: string,
+  jobs: string,
+  evidence?: string,
+): string =>
   withoutJit(
     `
   with recursive ${ctes},
-  ${errorGroupCtes(OUTLINE_GROUPS_SQL, "$errorHash::bigint")},
+  ${errorGroupCtes(OUTLINE_GROUPS_SQL, "$errorHash::bigint", evidence)},
   source_group as materialized (
     select error_hash, queue, name, sum(jobs) as jobs, min(first_at) as first_at, max(last_at) as last_at
     from grouped group by error_hash, queue, name
@@ -161,7 +180,7 @@ export const groupFailuresSql = (ctes: string, isSampled: string, jobs: string):
       'error', to_hex(error_hash), 'jobs', jobs, 'firstMs', date_part('epoch', first_at) * 1000::float8,
       'of', (select json_agg(json_build_object('queue', queue, 'name', name) order by last_at desc, queue, name)
         from source_group where source_group.error_hash = found.error_hash),
-      'tenants', ${mainTenantsSql("grouped where error_hash = found.error_hash", "sum(jobs)")},
+      'tenants', ${mainTenantsSql("grouped where error_hash = found.error_hash", "sum(jobs)", GROUP_TENANTS_SQL)},
       'latest', (select json_build_object('id', id, 'name', name, 'ms', date_part('epoch', finished_at) * 1000::float8,
           'lastError', coalesce(last_error, ''))
         from ${jobs} as job where finished_at = found.last_at and ${hasErrorSql("found.error_hash")}

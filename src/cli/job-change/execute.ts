@@ -31,7 +31,7 @@ export async function executeJobChange(
     describeUnmatched(command, request, filter, seenIds);
   if (isDryRun) {
     const remarks = [note ?? [], notes, preview.warnings, await describeMissed()].flat();
-    remarks.push(...(await describeCircumstances(request, plan)));
+    remarks.push(...(await describeCircumstances(request, plan, filter)));
     return reportDryRun(command, request, preview, remarks);
   }
   const { change, notesByResult } = (await command.confirm?.(request, plan)) ?? {

@@ -58,7 +58,8 @@ export async function previewPage(
   const isCancel = action === "cancel";
   const optional = countOptional(plan);
   const [label = "", effect] = BULK_ACTIONS.get(action) ?? [];
-  const circumstances = await describeCircumstances(request, { ...plan, includesScheduled: true });
+  const whole = { ...plan, includesScheduled: true };
+  const circumstances = await describeCircumstances(request, whole, filter);
   const renderOutcome = async (box: Box): Promise<HtmlValue> => {
     const chosen = { ...plan, includesScheduled: box === "ticked" };
     const { changed, rows, warnings } = await tryPreviewPlan(request, chosen);

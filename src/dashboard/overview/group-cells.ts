@@ -10,7 +10,7 @@ export const hasTenants = (groups: readonly MainTenants[], { tag }: JobsQuery): 
 
 /** Each tenant links to its jobs in the group, unless that would replace the list's own tag. */
 export function tenantLinks(
-  { paths }: PageRequest,
+  { paths, query }: PageRequest,
   { tenants, jobs: total }: MainTenants & { readonly jobs: number },
   filter: JobsQuery,
   isSample: boolean,
@@ -23,7 +23,8 @@ export function tenantLinks(
       : html`<span class="tag who">${label}</span> `;
   });
   const rest = `and ${formatCount(others, isSample)} other ${others === 1 ? "job" : "jobs"}`;
-  return html`${chips}${chips.length > 0 && others > 0 && html`<small>${rest}</small>`}`;
+  const all = filter.error && !query.has("error") && paths.jobsUrl({ ...filter, groups: "0" });
+  return html`${chips}${chips.length > 0 && others > 0 && html`<small>${all ? html`<a href="${all}">${rest}</a>` : rest}</small>`}`;
 }
 
 export const SAMPLE_CAPTION = html`<caption>Counted in a sample. Errors may have begun earlier.</caption>`;

@@ -144,18 +144,20 @@ function describeConsequences(
 
 const MAX_NAMED_ERRORS = 3;
 
-/** Names what the table omits: the jobs' errors, a pause that holds them, and what a requeue repeats. */
+/**
+ * Names what the table omits: the jobs' errors, a pause that holds them, and what a requeue repeats.
+ *
+ * @param filter If it names an error group, the jobs count as that one group.
+ */
 export async function describeCircumstances(
   scope: ChangeScope,
   plan: ChangePlan,
+  filter: { readonly error?: string | undefined } | undefined,
 ): Promise<readonly string[]> {
   const call = { executor: toExecutor("preview", scope.db), tables: scope.tables };
   const startsJobs = ["requeue", "run-now"].includes(plan.change.action);
-  const { errors, isSample, paused } = await readCircumstances(
-    call,
-    getPlannedIds(plan),
-    startsJobs,
-  );
+  const options = { finds_pauses: startsJobs, is_one_group: filter?.error !== undefined };
+  const { errors, isSample, paused } = await readCircumstances(call, getPlannedIds(plan), options);
   const requeue = await previewRequeue(scope, plan);
   // If the requeue names each job, it names their errors too.
   const unnamed = requeue?.answers.length ? [] : errors;

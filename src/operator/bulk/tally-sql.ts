@@ -1,5 +1,6 @@
 /** Counts some jobs by name, tenant and error, and those that have a `whenCancelled` follow-up. */
 
+import { LATEST_OUTLINES_SQL } from "../../admin/counts/failures-sql.js";
 import { retryErrorSql } from "../../admin/jobs/retry-error-sql.js";
 import { isPermissionDenied } from "../../db/errors/sql-errors.js";
 import type { Executor } from "../../db/executor.js";
@@ -10,7 +11,8 @@ import { currentJobName } from "../../define/earlier-names.js";
 import type { JobMap } from "../../define/job-definition.js";
 import { OWNER_FIELDS_SQL, type OwnerConfig, resolveJobOwner } from "../../define/job-owner.js";
 import { findNamesWithCancelHook } from "../../features/follow-ups/cancelled-sql.js";
-import { ERROR_FINGERPRINT_SQL } from "../../row/error-fingerprint.js";
+import { OUTLINED_SQL } from "../../row/error-fingerprint.js";
+import { errorGroupCtes } from "../../row/error-patterns.js";
 import { hasStatus, isRetrying } from "../../row/states.js";
 
 export interface PreviewCall {
@@ -87,7 +89,7 @@ async function countFollowUps(
     .reduce((sum, [, count]) => sum + count, 0);
 }
 
-/** Grouping costs 3 µs a job, and a few examples are enough to recognize a selection. */
+/** Grouping costs up to 13 µs a job, and a few examples are enough to recognize a selection. */
 const MAX_GROUPED_JOBS = 1_000;
 
 const isPausingSql = (marker: string, target: string, column: string): string => `
@@ -99,16 +101,14 @@ const READ_CIRCUMSTANCES = statement(
   "read_circumstances",
   withoutJit(
     `
-    with sample as materialized (
+    with examined as materialized (
       select job.* from unnest(($ids::text::bigint[])[1:${MAX_GROUPED_JOBS}]) as requested(id) cross join lateral (
-        select case when ${hasStatus("failed")} then last_error when ${isRetrying()} then ${retryErrorSql("job")} end as last_error
+        select queue, name, case when ${hasStatus("failed")} then last_error when ${isRetrying()} then ${retryErrorSql("job")} end as last_error
         from {jobs} as job where id = requested.id limit 1
-      ) as job
+      ) as job where last_error <> ''
     ),
-    error as (
-      select min(left(last_error, 300)) as text, count(*) as jobs
-      from (select last_error, ${ERROR_FINGERPRINT_SQL} as error_id from sample where last_error <> '') as failure group by error_id
-    )
+    ${errorGroupCtes(`select * from examined cross join lateral ${OUTLINED_SQL}`, "(case when $is_one_group::boolean then 0::bigint end)", LATEST_OUTLINES_SQL)},
+    error as (select min(left(last_error, 300)) as text, count(*) as jobs from grouped group by error_hash)
     select json_build_object(
       'errors', (select coalesce(json_agg(error order by jobs desc, text), '[]') from error),
       -- The subqueries run only if something is paused. IS TRUE keeps IN a hash lookup.
@@ -135,10 +135,10 @@ interface Circumstances {
 export async function readCircumstances(
   { executor, tables }: Omit<PreviewCall, "app">,
   ids: readonly number[],
-  findsPauses: boolean,
+  options: Readonly<Record<"finds_pauses" | "is_one_group", boolean>>,
 ): Promise<Circumstances> {
   const [row] = await executor
-    .run(READ_CIRCUMSTANCES(tables, { ids: pgIntArray(ids), finds_pauses: findsPauses }))
+    .run(READ_CIRCUMSTANCES(tables, { ids: pgIntArray(ids), ...options }))
     .catch((error: unknown) => {
       if (!isPermissionDenied(error)) throw error;
       return [];

@@ -13,6 +13,7 @@ import {
   SUMMARY_PAGE,
 } from "../../admin/counts/group-pages-sql.js";
 import {
+  GROUP_TENANTS_SQL,
   type MainTenants,
   mainTenantsSql,
   TENANT_TAG_SQL,
@@ -161,7 +162,7 @@ export const surveySql = (ctes: string, isSampled: string): string =>
     ) as counts),
     'groups', (select coalesce(json_agg(json_build_object(
       'queue', queue, 'name', name, 'error', to_hex(error_hash), 'jobs', jobs, 'nextDueMs', date_part('epoch', next_due_at) * 1000::float8,
-      'tenants', ${mainTenantsSql("grouped where (error_hash, queue, name) = (largest.error_hash, largest.queue, largest.name)", "count(*)")},
+      'tenants', ${mainTenantsSql("grouped where (error_hash, queue, name) = (largest.error_hash, largest.queue, largest.name)", "count(*)", GROUP_TENANTS_SQL)},
       'failureTimes', json_build_array(first_at, ${FIRST_FAILURE_SQL}),
       'latest', json_build_object('id', id, 'attempts', attempts, 'maxAttempts', max_attempts, 'lastError', last_error)
     ) order by jobs desc, id desc), '[]') from shown as largest),

@@ -1,6 +1,6 @@
 /** The statements that group the retrying jobs of a filter, and the failed jobs of a tag, by error. */
 
-import { groupFailuresSql } from "../../admin/counts/failures-sql.js";
+import { groupFailuresSql, LATEST_OUTLINES_SQL } from "../../admin/counts/failures-sql.js";
 import { TENANT_TAG_SQL } from "../../admin/counts/main-tenants-sql.js";
 import { optionalFiltersSql } from "../../admin/jobs/list-jobs-sql.js";
 import { hasRetryErrorSql } from "../../admin/jobs/retry-error-sql.js";
@@ -59,6 +59,7 @@ export const GROUP_TAGGED_FAILURES = statement(
   examined as materialized (select id, queue, name, finished_at, last_error, ${TENANT_TAG_SQL} as tenant from matching)`,
     IS_SAMPLED_SQL,
     "examined",
+    LATEST_OUTLINES_SQL,
   ),
 );
 
