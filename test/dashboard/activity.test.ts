@@ -25,13 +25,14 @@ test("a job name's page charts job counts, wait times and run times, each with a
   expect((await browser.get()).text).toContain("Hour Day Week No jobs ran in the last hour.");
   const { text, body } = await browser.get("/activity?period=day&queue=default&name=report");
   expect(text).toContain(
-    "report default Hour Day Week Jobs 1,200 done 3 failed 40 retried 1.2K 600 0 600 ",
+    "report default Hour Day Week View its jobs Jobs 1,200 done 3 failed 40 retried 1.2K 600 0 600 ",
   );
   expect(text).toContain("Wait time 1 ms median 1 ms p99 2 ms 1 ms 0 ");
   expect(text).toMatch(
     /Run time 99 ms median 99 ms p99 100 ms 50 ms 0 \w{3} \d\d:00 \w{3} \d\d:00 UTC/,
   );
   expect(body.match(/<svg class="chart"/g)).toHaveLength(3);
+  expect(body).toMatch(/recent\?queue=default&amp;name=report">View its jobs/);
   expect((await browser.get("?period=day")).body).toContain(
     '<a href="./queue/?period=day" aria-current="true">Day</a>',
   );

@@ -23,6 +23,16 @@ test.each<[string, (minute: number) => number, string | undefined]>([
     "150 errors from 10:40 to 10:47",
   ],
   ["a small burst before it", (n) => ({ 5: 9, 50: 900 })[n] ?? 0, "900 errors from 10:50 to 10:51"],
+  [
+    "one spike amid small bursts",
+    (n) => ({ 14: 8, 23: 7, 32: 9, 41: 80, 53: 7 })[n] ?? 0,
+    "80 errors from 10:41 to 10:42",
+  ],
+  [
+    "a spike with a long tail",
+    (n) => (n === 50 ? 500 : n > 50 ? 50 : 0),
+    "950 errors from 10:50 to now",
+  ],
   ["two separate ones", (n) => ({ 5: 50, 50: 40 })[n] ?? 0, "40 errors from 10:50 to 10:51"],
   ["one that began before the chart", (n) => (n < 12 ? 50 : 3), undefined],
   ["a chronic error", (n) => 30 + (n % 7) * 5, undefined],

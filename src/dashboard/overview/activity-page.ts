@@ -37,6 +37,7 @@ export async function activityPage(request: PageRequest): Promise<Page> {
     title,
     content: html`<h1 id="activity">${isSingleName ? html`${name} <small>${queue}</small>` : title}</h1>
 ${periodLinks(period, (each) => paths.activityUrl({ period: each, queue, name, sort }))}
+${isSingleName && html`<p><a href="${paths.listUrl({ queue, name })}">View its jobs</a></p>`}
 ${statistics ?? noActivityMessage(period)}`,
   };
 }

@@ -25,10 +25,14 @@ export const countErrors = (slices: readonly Throughput[]): number =>
 export function describeSurge(minutes: readonly Throughput[]): Markup | undefined {
   const errors = minutes.map((minute) => countErrors([minute]));
   const usual = errors.toSorted((a, b) => a - b)[Math.floor(errors.length / 4)] ?? 0;
+  const peak = Math.max(...errors);
   // Neither noise, a much smaller burst nor the few errors of a large batch count.
-  const floor = Math.max(3 * usual + 5, Math.max(...errors) / 20);
-  const high = minutes.flatMap(({ done }, at) =>
-    Number(errors[at]) > Math.max(floor, done / 100) ? at : [],
+  const isHigh = minutes.map(
+    ({ done }, at) => Number(errors[at]) > Math.max(3 * usual + 5, peak / 20, done / 100),
+  );
+  // Small bursts of one minute would otherwise link a spike to whatever came long before it.
+  const high = errors.flatMap((count, at) =>
+    isHigh[at] && (count > peak / 4 || isHigh[at - 1] || isHigh[at + 1]) ? at : [],
   );
   // Retries come in waves, but ten calm minutes separate two surges.
   const start = high.findLast((at, index) => at - (high[index - 1] ?? -Infinity) > 10);

@@ -1,6 +1,12 @@
 /** The top of the overview: what is wrong, with causes and remedies. */
 import { describeIncident, describeJobSet } from "../../admin/alarms/describe.js";
-import { type Action, compareUrgency, type Incident } from "../../admin/alarms/incident.js";
+import {
+  type Action,
+  applyByCause,
+  type ByCause,
+  compareUrgency,
+  type Incident,
+} from "../../admin/alarms/incident.js";
 import { pluralize } from "../../feature-admin/format.js";
 import type { Facts } from "../../operator/seen/facts.js";
 import { seenInput } from "../actions/seen.js";
@@ -49,23 +55,37 @@ const BUTTONS: Partial<Record<Action["command"], string>> = {
   "pause-schedule": "Pause",
 };
 
+const noButton = (): undefined => undefined;
+
 /** What a button must find unchanged. Without it, the operator acts on the job's own page. */
-function getSeenFacts(incident: Incident): Facts | undefined {
-  if (incident.cause === "paused") return { pausedAt: incident.since };
-  if (incident.cause === "unfinished") return incident.pausedAt && { pausedAt: incident.pausedAt };
-  if (incident.cause === "held") return { until: incident.until };
-  if (incident.cause === "schedule_overdue") return { pausedAt: null };
-  if (incident.cause === "key_held")
-    return incident.key && { holdsKey: true, startedAt: incident.key.head.startedAt };
+const SEEN_FACTS: ByCause<Facts | undefined> = {
+  paused: ({ since }) => ({ pausedAt: since }),
+  unfinished: ({ pausedAt }) => pausedAt && { pausedAt },
+  held: ({ until }) => ({ until }),
+  schedule_overdue: () => ({ pausedAt: null }),
+  key_held: ({ key }) => key && { holdsKey: true, startedAt: key.head.startedAt },
   // The form of a slow key has `retryOnly`, which leaves alone a job that has moved on.
-  return incident.cause === "blocked" ? {} : undefined;
-}
+  blocked: () => ({}),
+  unserved: noButton,
+  limited: noButton,
+  due: noButton,
+  lost: noButton,
+  unreadable: noButton,
+  late: noButton,
+  hung: noButton,
+  cut_off: noButton,
+  failing: noButton,
+  crashing: noButton,
+  schedule_failed: noButton,
+  user_schedule: noButton,
+  hidden: noButton,
+};
 
 function renderIncident(request: PageRequest, incident: Incident): Markup {
   const { mayAct, now } = request;
   const { isAlarm, jobs, actions } = incident;
   const { fact, advice } = describeIncident(incident, now);
-  const seen = getSeenFacts(incident);
+  const seen = applyByCause(SEEN_FACTS, incident, now);
   const buttons = actions.filter(({ command }) => seen && command in BUTTONS);
   const links = [
     ...jobs.map((set) => link(toListUrl(request, set.filter), describeJobSet(set, incident))),
