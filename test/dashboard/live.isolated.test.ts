@@ -157,6 +157,22 @@ describe.skipIf(browser === undefined)("in Chromium, a live page", () => {
     await expect.poll(() => isWarning(page), { timeout: 10_000 }).toBe(false);
   });
 
+  test.for([
+    [9_000, false],
+    [58_000, true],
+  ] as const)("dates a shared reading of %i ms ago by its start", async ([ageMs, warns]) => {
+    const page = await openLive("/");
+    proxy = async (request) => {
+      const body = await (await dashboard(request)).text();
+      return new Response(body.replace(/(?<=data-age-ms=")\d+/, String(ageMs)));
+    };
+    await page.clock.runFor(10_000);
+    await page.locator(`[data-age-ms="${ageMs}"]`).waitFor({ state: "attached" });
+    await page.clock.runFor(9_000);
+    expect(await page.getByText("Not live since 00:00:12 UTC").isVisible()).toBe(warns);
+    expect(await isWarning(page)).toBe(warns);
+  });
+
   test("keeps an action's result and its follow-up until they are dismissed", async () => {
     const page = await openLive("/?told=requeued-2.handled-1.ids-7");
     const kept = page.getByRole("status").or(page.getByRole("button", { name: "Requeue anyway" }));

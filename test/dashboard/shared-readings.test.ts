@@ -64,6 +64,15 @@ test("a reading expires, and neither a load nor a tab with a newer page gets it"
   expect(getDue(await refresh(browser))).toBe(2);
 });
 
+test("a shared reading says how old it is", async () => {
+  vi.useFakeTimers({ toFake: ["performance", "Date"] });
+  onTestFinished(() => void vi.useRealTimers());
+  const browser = browse(fixture);
+  expect((await refresh(browser)).body).toContain('data-age-ms="0"');
+  vi.advanceTimersByTime(7_000);
+  expect((await refresh(browser)).body).toContain('data-age-ms="7000"');
+});
+
 test("a read-only viewer shares an operator's reading, but not its buttons or its period", async () => {
   const browser = browse(fixture, {
     authorize: ({ url }) => (url.includes("viewer") ? "read-only" : true),

@@ -20,9 +20,13 @@ const OFFLINE_FLAGS = [
 export const chromiumPath: string | undefined = findProgram(pathsOf(...EXECUTABLE_NAMES));
 requireInCi("chromium", chromiumPath !== undefined);
 
-/** Starts headless Chromium with an empty profile. The caller must close it. */
-export async function openBrowser(): Promise<Browser> {
+/**
+ * Starts headless Chromium with an empty profile. The caller must close it. Playwright turns the
+ * back-forward cache off, which users have on.
+ */
+export async function openBrowser({ hasBackForwardCache = false } = {}): Promise<Browser> {
   if (chromiumPath === undefined)
     throw new Error("There is no Chromium on PATH: apt-get install chromium.");
-  return chromium.launch({ executablePath: chromiumPath, args: OFFLINE_FLAGS });
+  const ignoreDefaultArgs = hasBackForwardCache ? ["--disable-back-forward-cache"] : [];
+  return chromium.launch({ executablePath: chromiumPath, args: OFFLINE_FLAGS, ignoreDefaultArgs });
 }

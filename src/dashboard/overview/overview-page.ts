@@ -18,20 +18,26 @@ const MAX_QUEUES_SHOWN = 12;
 
 export async function overviewPage(request: PageRequest): Promise<Page> {
   const overview = await readOrShareOverview(request);
-  return renderOverview({ ...request, now: overview.startedAt }, overview);
+  const content = html`<h1 class="unseen" ${readingAge(request, overview)}>Overview</h1>
+${renderOverview({ ...request, now: overview.startedAt }, overview)}`;
+  return { status: 200, title: "Overview", content };
 }
+
+/** The script needs the age as well as the time, since the browser's clock may differ. */
+const readingAge = ({ now }: PageRequest, { startedAt }: Overview): Markup =>
+  html`data-read-at="${Number(startedAt)}" data-age-ms="${Math.max(0, Number(now) - Number(startedAt))}"`;
 
 /** All queues, each with its job names. */
 export async function queuesPage(request: PageRequest): Promise<Page> {
   const reading = await readOrShareOverview(request);
   const { startedAt: now, total } = reading;
-  const content = html`<h1 id="queues" data-read-at="${Number(now)}">Queues</h1>
+  const content = html`<h1 id="queues" ${readingAge(request, reading)}>Queues</h1>
 ${queueTable({ ...request, now }, { ...reading, showsNames: true })}
 ${total.failed.isAtLeast && partialCountNotice(total.failed.jobs)}`;
   return { status: 200, title: "Queues", content };
 }
 
-function renderOverview(request: PageRequest, reading: Overview): Page {
+function renderOverview(request: PageRequest, reading: Overview): Markup {
   const { total, failures, survey, period, activity, workerNote } = reading;
   const { paths } = request;
   const since = formatUtc(new Date(Number(request.now) - 3_600_000));
@@ -46,11 +52,7 @@ function renderOverview(request: PageRequest, reading: Overview): Page {
 <a href="${paths.to({ page: "all-queues" })}">All ${formatCount(reading.queues.length)} queues</a></p>`;
   const chart = html`<div class="large trend">${periodLinks(period, (each) => `${paths.to({ page: "overview" })}?period=${each}`)}
 ${activity.length === 0 ? noActivityMessage(period) : totalsChart(activity, period, "#failed")}</div>`;
-  return {
-    status: 200,
-    title: "Overview",
-    content: html`<h1 class="unseen" data-read-at="${Number(request.now)}">Overview</h1>
-${renderVerdict({ ...request, now: reading.now }, reading.incidents)}
+  return html`${renderVerdict({ ...request, now: reading.now }, reading.incidents)}
 ${renderTotals(request, total, { mayRetryMore: survey.isAtLeast, hasUnregistered: workerNote !== undefined })}
 ${reading.hasActivity && chart}
 <h2 id="queues" class="unseen">Queues</h2>
@@ -60,8 +62,7 @@ ${total.failed.isAtLeast && partialCountNotice(total.failed.jobs)}
 <div class="section-head"><h2 id="failed">Failed</h2> ${failures.groups.length > 0 && html`<a href="${lastHour}">Last hour</a>`}</div>
 ${failures.groups.length === 0 ? html`<p class="none">No failed jobs.</p>` : failureTable(request, failures, "failed")}
 <h2 id="retrying">Retrying</h2>
-${retryTable(request, survey)}`,
-  };
+${retryTable(request, survey)}`;
 }
 
 /** Tells the user that only the latest failed jobs were counted, with a link to count more. */

@@ -20,6 +20,11 @@ import { ZONE_SCRIPT } from "./zone-script.js";
  * A refresh sends back the last action's result, so that its messages stay, and the queues' earlier
  * counts, for their trend. "Measure" turns "Live" on.
  *
+ * A page's age counts from its request, or from the earlier start of a reading that tabs share.
+ *
+ * Chromium restores a page on "Back", in spite of `no-store`. Even without "Live", it then refreshes
+ * until it is current, without its old result, and from a reading that no other tab has begun.
+ *
  * A submitted form's token is kept in the history entry, since "Back" fetches a page with a new
  * one. The second click of a double click is ignored: it would hide the first one's result, or hit
  * a button of the next page.
@@ -32,10 +37,11 @@ const checkbox = label.firstElementChild;
 const main = document.querySelector("main");
 const warning = document.querySelector("#not-live p");
 const pageIntervalSeconds = () => document.querySelector("[data-live]")?.dataset.live;
-const loadedUrl = location.href;
+let loadedUrl = location.href;
 const address = new URL(location);
 address.searchParams.delete("told");
-let token = performance.getEntriesByType("navigation")[0]?.type === "back_forward" ? history.state : null;
+const [load] = performance.getEntriesByType("navigation");
+let token = load?.type === "back_forward" ? history.state : null;
 history.replaceState(token, "", address);
 addEventListener("submit", ({ target: { once } }) => {
   if (once) history.replaceState((once.value = token ??= once.value), "");
@@ -82,15 +88,19 @@ const pauseReason = () => {
   if (!getSelection().isCollapsed && getSelection().containsNode(main, true)) return "text is selected";
 };
 const formValues = (button) => String([...(button?.form?.elements ?? [])].map(({ name, value }) => name !== "once" && value));
-let updatedAt = new Date();
+let readAtMs = Date.now() - (load?.responseStart ?? 0);
+let sharedAgeMs = 0;
+let restoredAtMs = 0;
+const isRestored = () => readAtMs < restoredAtMs;
 const refresh = async () => {
+  const requestedAtMs = Date.now();
   const url = new URL(loadedUrl);
   const rows = [...main.querySelectorAll("li[id^=row]")];
   const kept = new Set([...rows.filter(isInViewport), ...rows.filter((row) => row.firstChild.open)]);
   if (kept.size > 0) url.searchParams.set("keep", [...kept].slice(0, 100).map(({ id }) => id));
   const counts = main.querySelector("[data-counts]")?.dataset.counts;
   if (counts) url.searchParams.set("counts", counts);
-  const shownAt = main.querySelector("[data-read-at]")?.dataset.readAt ?? "1";
+  const shownAt = isRestored() ? "Infinity" : main.querySelector("[data-read-at]")?.dataset.readAt ?? "1";
   const response = await fetch(url, { redirect: "manual", headers: { "x-live-refresh": shownAt }, signal: AbortSignal.timeout(60000) });
   if (response.status >= 500) return "the server answers " + response.status;
   const next = new DOMParser().parseFromString(await response.text(), "text/html");
@@ -105,7 +115,8 @@ const refresh = async () => {
   patch(main, next.querySelector("main"));
   if (formValues(focused) !== values) focused.blur();
   if (anchor?.isConnected) scrollBy(0, anchor.getBoundingClientRect().top - top);
-  updatedAt = new Date();
+  sharedAgeMs = Number(main.querySelector("[data-age-ms]")?.dataset.ageMs ?? 0);
+  readAtMs = requestedAtMs - sharedAgeMs;
   updateCheckbox();
 };
 const intervalMs = () => 1000 * (pageIntervalSeconds() ?? 10);
@@ -115,11 +126,12 @@ let previousTookMs = 0;
 let dueMs = performance.now() + intervalMs();
 let failure;
 const showWarning = () => {
-  const isLate = new Date() - updatedAt > intervalMs() + 3000;
-  const reason = checkbox.checked && (pauseReason() || failure || (isLate && "waiting for the server"));
+  const isLate = isRestored() || Date.now() - readAtMs > intervalMs() + Math.min(sharedAgeMs, intervalMs()) + 3000;
+  const reason = (checkbox.checked || isRestored()) && (pauseReason() || failure || (isLate && "waiting for the server"));
   const [time, text] = warning.children;
-  if (reason && (warning.hidden || text.textContent !== reason)) {
-    time.dateTime = updatedAt.toJSON();
+  const readAt = new Date(readAtMs).toJSON();
+  if (reason && (time.dateTime !== readAt || text.textContent !== reason)) {
+    time.dateTime = readAt;
     time.textContent = time.dateTime.slice(11, 19) + " UTC";
     text.textContent = reason;
     showZone(warning);
@@ -128,7 +140,7 @@ const showWarning = () => {
 };
 const schedulePoll = () => {
   clearTimeout(timer);
-  if (checkbox.checked && !pauseReason() && !isBusy) timer = setTimeout(poll, dueMs - performance.now());
+  if ((checkbox.checked || isRestored()) && !pauseReason() && !isBusy) timer = setTimeout(poll, dueMs - performance.now());
   showWarning();
 };
 const poll = async () => {
@@ -142,6 +154,11 @@ const poll = async () => {
   previousTookMs = tookMs;
   schedulePoll();
 };
+addEventListener("pageshow", ({ persisted }) => {
+  if (!persisted || label.hidden) return;
+  [loadedUrl, restoredAtMs, dueMs] = [address, Date.now(), 0];
+  schedulePoll();
+});
 checkbox.onchange = () => {
   sessionStorage.setItem("live", checkbox.checked ? "on" : "off");
   schedulePoll();
