@@ -2,12 +2,13 @@
 
 import { explainJobAsQueue } from "../admin/job-as-queue.js";
 import { eventError } from "../base/event-error.js";
+import { isPermissionDenied } from "../db/errors/sql-errors.js";
 import { describeDefinitionError, isDefinitionError } from "../enqueue/definition-errors.js";
 import { isQueueError, type QueueError, usageError } from "../errors.js";
 import { InterruptedChange } from "../operator/bulk/carry-out.js";
 import { userFacingMessage } from "../operator/text/format.js";
 import { notEnabledPage, performAction } from "./actions/actions.js";
-import { withRescheduleForm } from "./actions/reschedule-form.js";
+import { offerAgain } from "./actions/offer-again.js";
 import { assertNoBlankFilter, previewBulkAction } from "./actions/select-jobs.js";
 import {
   addFormTokens,
@@ -28,7 +29,6 @@ import { jobsPage, recentJobsPage } from "./jobs/jobs-page.js";
 import { isMentionsPage, mentionsPage } from "./jobs/mentions-section.js";
 import { searchListUrl } from "./jobs/read-search.js";
 import { searchPage } from "./jobs/search-page.js";
-import { addLimitForm } from "./limits/limit-forms.js";
 import { limitsPage } from "./limits/limits-page.js";
 import { activityPage } from "./overview/activity-page.js";
 import { overviewPage, queuesPage } from "./overview/overview-page.js";
@@ -96,7 +96,7 @@ export async function handleRequest(
     const denied = checkAccess(request, page, route);
     if (denied !== undefined) return await send(denied);
     if (request.method !== "POST")
-      return await send(await addQueueHint(page, await renderRoute(page, route), getQueue(query)));
+      return await send(await addQueueHint(page, await renderRoute(page, route)));
     if (isFormName(route.page))
       return await send(await postJsonForm(request, page, route.page, onError));
     query.delete("told");
@@ -107,25 +107,18 @@ export async function handleRequest(
     return await send(await postAction(page, route, { form, token, onError }), token);
   } catch (error) {
     onError(error);
-    const explained = withResumeForm(errorPage(error, describeEffect(request, form)), form);
-    const failure = addLimitForm(withFilterForm(explained, page, error), page, form, error);
-    const shown = withRescheduleForm(failure, page, form);
-    return send(await addQueueHint(page, shown, getPostedQueue(form)));
+    const explained = withResumeForm(
+      errorPage(error, describeEffect(request, page, form, error)),
+      form,
+    );
+    return send(offerAgain(withFilterForm(explained, page, error), page, form));
   }
 }
 
-const getPostedQueue = (form: URLSearchParams): string | null =>
-  /-(queue|throttle|limit)$/.test(String(form.get("action"))) ? form.get("name") : null;
-const getQueue = (query: URLSearchParams): string | undefined =>
-  /\.queue-(.+)/s.exec(query.get("told") ?? "")?.[1] ?? getQueryParam(query, "queue");
-
-/** Names a job's queue, if the filter or the last form gave the job's name as a queue. */
-async function addQueueHint(
-  from: PageRequest,
-  page: Page | Response,
-  name?: string | null,
-): Promise<Page | Response> {
-  if (!name || page instanceof Response || page.hasJobs || page.status >= 500) return page;
+/** Names a job's queue, if the filter gave the job's name as a queue. */
+async function addQueueHint(from: PageRequest, page: Page | Response): Promise<Page | Response> {
+  const name = getQueryParam(from.query, "queue");
+  if (!name || page instanceof Response || page.hasJobs) return page;
   const hint = await explainJobAsQueue(from.db, from.appQueue, name);
   return hint ? { ...page, content: html`<p class="remark">${hint}</p>${page.content}` } : page;
 }
@@ -147,10 +140,11 @@ async function postAction(
   const result =
     preview ??
     (await submitOnce(page, submission, () => performAction(page, form, route))) ??
-    noResultPage(form);
-  if (typeof result === "object") return result;
-  const job = page.defined.names.find((name) => name === getPostedQueue(form));
-  page.query.set("told", `${result ?? NO_RESULT}${job === undefined ? "" : `.queue-${job}`}`);
+    noResultPage(form) ??
+    NO_RESULT;
+  if (typeof result === "object")
+    return result.status === 409 ? offerAgain(result, page, form) : result;
+  page.query.set("told", result);
   return redirect(`?${page.query.toString()}`);
 }
 
@@ -344,8 +338,15 @@ const ERROR_EXPLANATIONS: readonly (readonly [RegExp, string])[] = [
 const UNCONFIRMED = "No changes were confirmed.";
 
 /** A page that fails to load may be the one that reports an action, and a form may be a repeat. */
-function describeEffect({ method }: Request, form: URLSearchParams): string {
+function describeEffect(
+  { method }: Request,
+  { tables }: PageRequest,
+  form: URLSearchParams,
+  error: unknown,
+): string {
   if (method !== "POST") return "";
+  if (form.get("action") === "set-throttle" && isPermissionDenied(error))
+    return `Have the table owner run: grant insert on "${tables.schema}"."${tables.prefix}limits" to <role>;`;
   return form.has("preview") ? "Some of the jobs may have been changed." : UNCONFIRMED;
 }
 

@@ -63,7 +63,7 @@ const PATHS = [
   "/activity",
   "/workers",
   "/all-queues",
-  "/limits",
+  "/limits?change=default",
   "/schedules",
   "/limits?told=throttled-1.until-1900000000000.idle",
   "/definitions",

@@ -170,7 +170,7 @@ test("a second click says that the first is still running, and later what it did
     expect.stringMatching(/^3 cancelled\./),
   ]);
   expect((await press(second)).text).toMatch(
-    /^This form was already submitted. Its result was: 3 cancelled\./,
+    /^Nothing was done, because this form was already submitted. Its result was: 3 cancelled\./,
   );
 });
 

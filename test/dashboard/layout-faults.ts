@@ -29,6 +29,7 @@ export const FIND_LAYOUT_FAULTS = String.raw`(() => {
     const count = new Set(all.map(({ top }) => top)).size;
     if (count > text.split("\n").length + 1 && text.length / count < 8) faults.add(name + " is squeezed");
     if (count > 1 && /^[\d,+]+$/.test(text)) faults.add(name + " is split");
+    if (count > text.split(" ").length && element.closest("header")) faults.add(name + " is split");
     for (const line of all) lines.push({ ...clip(line, element), node, name });
   }
   const overlap = (a, b, start, end) => Math.min(a[end], b[end]) - Math.max(a[start], b[start]);

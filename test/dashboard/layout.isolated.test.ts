@@ -38,7 +38,7 @@ const dashboard = createDashboard({
   showPayloads: true,
   allow: ["enqueue", "send", "reschedule", "delete", "edit-payload", "run-schedule", "set-limit"],
   schedules: { "purge-sessions": { job: "report", cron: "*/5 * * * *", payload: {} } },
-  name: "Acme billing",
+  name: "Bookshop",
   environment: "production",
 });
 const server = createServer(nodeListener(dashboard)).listen(0, "127.0.0.1");
@@ -72,7 +72,7 @@ test
     ["/activity"],
     ["/activity?period=day&queue=default&name=report"],
     ["/workers"],
-    ["/limits"],
+    ["/limits?change=default"],
     ["/schedules"],
     ["/definitions"],
     ["/enqueue?name=report"],

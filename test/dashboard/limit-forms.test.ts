@@ -35,8 +35,10 @@ async function addWaitingJob(customer: string): Promise<void> {
 const listLimits = async () => (await admin.listOverrides(db)).map(({ limit }) => limit);
 const listHeldKeys = async () => (await admin.listThrottles(db)).map(({ limitKey }) => limitKey);
 
-const click = (page: PageResponse, action: string) =>
-  browser.post("/limits", { ...hiddenFields(page, `value="${action}"`), action });
+const click = (page: PageResponse, action: string, typed = {}) =>
+  browser.post("/limits", { ...hiddenFields(page, `value="${action}"`), action, ...typed });
+
+const chooseKey = (key: string) => browser.get(`/limits?change=pay&key=${encodeURIComponent(key)}`);
 
 function readChangeForm({ body }: PageResponse): Record<string, string> {
   const form = body.slice(body.indexOf('id="change"'));
@@ -54,13 +56,47 @@ test("a form that was filled in before a colleague's change does not undo it", a
   expect(await listLimits()).toEqual([{ perKey: { running: 1 } }]);
   expect(refused.status).toBe(409);
   expect(refused.text).toContain("has changed to per key: 1 at once");
+  expect(refused.body).toContain('name="running" value="5"');
+  await click(refused, "set-limit", { running: "5" });
+  expect(await listLimits()).toEqual([{ running: 5, perKey: { running: 1 } }]);
 });
 
-test("the Change link of an old page fills in the current values", async () => {
+test("the Change link of an old page is based on the current limit", async () => {
   const old = await browser.get("/limits");
   await browser.post("/limits", { ...CHANGE, keyrunning: "1" });
   await browser.post("/limits", { ...readChangeForm(await followChange(old)), running: "5" });
   expect(await listLimits()).toEqual([{ running: 5, perKey: { running: 1 } }]);
+});
+
+test("changing the limit per key overrides nothing else", async () => {
+  const form = readChangeForm(await followChange(await browser.get("/limits")));
+  await browser.post("/limits", { ...form, keyrunning: "1" });
+  expect(await listLimits()).toEqual([{ perKey: { running: 1 } }]);
+});
+
+test("no form changes a limit before it has shown it, or offers a key that cannot apply", async () => {
+  const { body } = await browser.get("/limits");
+  expect(body).not.toContain('method="post"');
+  const keyForm = body.match(/<form.*?<\/form>/gs)?.find((form) => form.includes("Choose key"));
+  expect(keyForm?.match(/(?<=<option value=")\w+/g)).toEqual(["pay"]);
+  expect((await browser.get("/limits?change=mails")).text).toMatch(/Hold queue mails.* Hold$/);
+  expect((await browser.get("/limits?change=mails&key=acme")).body).not.toContain('method="post"');
+  expect((await browser.get("/limits?change=pay&key=acme")).body).not.toContain("keyrunning");
+});
+
+test("a key's forms show its own limit and hold, and not those of its queue", async () => {
+  const acme = { queue: "pay", limitKey: "acme" };
+  await admin.setLimit(db, { queue: "pay" }, { running: 7, perKey: { running: 3 } });
+  await admin.setThrottle(db, acme, HOUR);
+  const show = async (query: string) =>
+    (await browser.get(`/limits?change=pay${query}`)).text.match(/It is [^.]*/g);
+  expect(await show("")).toEqual(["It is now 7 at once, per key: 3 at once"]);
+  expect(await show("&key=other")).toEqual(["It is now 3 at once"]);
+  await admin.setLimit(db, acme, { running: 1 });
+  expect(await show("&key=acme")).toEqual([
+    expect.stringMatching(/^It is held until .* UTC/),
+    "It is now 1 at once",
+  ]);
 });
 
 test("simultaneous changes of different fields all stay", async () => {
@@ -79,18 +115,24 @@ test.for([
   '"umbrella"',
   "“umbrella”",
 ])("the pasted key %j holds and limits that customer", async (key) => {
-  await browser.post("/limits", { ...HOLD, key });
-  await browser.post("/limits", { ...CHANGE, key, running: "1" });
+  const page = await chooseKey(key);
+  await click(page, "set-throttle", { for: "2" });
+  await click(page, "set-limit", { running: "1" });
   expect(await listHeldKeys()).toEqual(["umbrella"]);
   expect(await admin.listOverrides(db)).toMatchObject([{ limitKey: "umbrella" }]);
 });
 
 test("a key that really ends in a space can be held and cleared", async () => {
   await addWaitingJob("umbrella ");
-  const page = await browser.post("/limits", { ...HOLD, key: "umbrella " });
+  const page = await click(await chooseKey("umbrella "), "set-throttle", { for: "2" });
   expect(await listHeldKeys()).toEqual(["umbrella "]);
   await click(page, "clear-throttle");
   expect(await listHeldKeys()).toEqual([]);
+});
+
+test.for([" ", "\u200b"])("the key %j does not choose the whole queue", async (key) => {
+  const { status, text } = await chooseKey(key);
+  expect([status, text]).toEqual([400, expect.stringContaining("has only spaces")]);
 });
 
 test("numbers and times are read as they are typed", async () => {
@@ -104,14 +146,11 @@ test("numbers and times are read as they are typed", async () => {
 
 test.for<[Record<string, string>, string]>([
   [{ ...HOLD, for: "" }, '"For how long" must be a length of time'],
-  [{ ...HOLD, key: " " }, '"Limit key" has only spaces'],
-  [{ ...CHANGE, key: "\u200b", running: "1" }, '"Limit key" has only spaces'],
-  [{ ...HOLD, name: "" }, 'Choose a "Queue"'],
   [{ ...CHANGE, running: "1001" }, '"Jobs at once" must be a whole number from 1 to 1,000'],
   [{ ...CHANGE, keystarts: "x" }, '"Starts per key and period" must be a whole number'],
   [{ ...CHANGE, starts: "5" }, 'needs both "Starts per period" and "Period in seconds"'],
   [{ ...CHANGE, starts: "5", seconds: "2d" }, '"Period in seconds" must be at most 1 d'],
-  [{ ...CHANGE, key: "acme", keyrunning: "1" }, 'For one key, fill in "Jobs at once"'],
+  [{ ...CHANGE, key: "acme", keyrunning: "1" }, "applies only to a whole queue"],
   [CHANGE, "Fill in at least one field"],
 ])("an error uses the form's words: %j", async ([form, message]) => {
   const { status, text } = await browser.post("/limits", form);

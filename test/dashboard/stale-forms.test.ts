@@ -403,6 +403,20 @@ describe("Clear throttle", () => {
   });
 });
 
+test("Hold acts although a handler's throttle has begun, or the one that was shown has ended", async () => {
+  const operator = browse(fixture, { ...options, allow: ["set-limit"] });
+  const openHold = async () =>
+    readForm(await operator.get("/limits?change=default"), "/limits", ">Hold<", "set-throttle");
+  const before = await openHold();
+  await queue.enqueueNow(db, "snoozes", {});
+  const snoozes = () => Promise.reject(new SnoozeJob({ delay: day, throttle: "queue" }));
+  await drainJobs({ queue, db, only: ["snoozes"], handlers: { snoozes } });
+  expect((await before(operator, { for: "5" })).text).toMatch(/^Throttled.*lasts longer/);
+  const during = await openHold();
+  await admin.clearThrottle(db, { queue: "default" });
+  expect((await during(operator, { for: "5" })).text).toMatch(/^Throttled/);
+});
+
 test("Reset removes only the override that was shown", async () => {
   await admin.setLimit(db, { queue: "default" }, { running: 3 });
   const click = await open("/limits", "reset-limit");

@@ -121,8 +121,24 @@ const BULK_FORMS = ["run-now", "cancel", "requeue"].flatMap((action) =>
       [action + scope, `/jobs?status=${action === "requeue" ? "failed" : "queued"}`, true] as const,
   ),
 );
-/** A form's action or route, its page, and whether it asks for confirmation. */
-const FORMS: readonly (readonly [string, string, boolean?])[] = [
+type Form = readonly [actionOrRoute: string, path: string, confirms?: boolean];
+/** These set a state, so a repeat is judged by that state, and leaves no receipt. */
+const STATE_FORMS: readonly Form[] = [
+  ["cancel-with-children", "/jobs/3"],
+  ["reschedule", "/jobs/101"],
+  ["skip", "/jobs/102"],
+  ["pause-queue", "/"],
+  ["resume-queue", "/"],
+  ["pause-jobs", "/jobs/1"],
+  ["resume-jobs", "/"],
+  ["clear-throttle", "/limits"],
+  ["reset-limit", "/limits"],
+  ["set-throttle", "/limits?change=default"],
+  ["set-limit", "/limits?change=default"],
+  ["pause-schedule", "/schedules"],
+  ["resume-schedule", "/schedules"],
+];
+const FORMS: readonly Form[] = [
   ...BULK_FORMS,
   ["requeue:alike", "/", true],
   ["requeue-force:shown", "/jobs?told=handled-1.ids-1"],
@@ -130,21 +146,8 @@ const FORMS: readonly (readonly [string, string, boolean?])[] = [
   ["requeue-from", "/jobs/1", true],
   ["requeue-from-start", "/jobs/1", true],
   ["delete", "/jobs/1", true],
-  ["cancel-with-children", "/jobs/3"],
   ["run-now", "/jobs/101"],
-  ["reschedule", "/jobs/101"],
-  ["skip", "/jobs/102"],
   ["free-key", "/jobs/103", true],
-  ["pause-queue", "/"],
-  ["resume-queue", "/"],
-  ["pause-jobs", "/jobs/1"],
-  ["resume-jobs", "/"],
-  ["clear-throttle", "/limits"],
-  ["reset-limit", "/limits"],
-  ["set-throttle", "/limits?name=default&for=5"],
-  ["set-limit", "/limits?name=default&running=3"],
-  ["pause-schedule", "/schedules"],
-  ["resume-schedule", "/schedules"],
   ["run-schedule", "/schedules", true],
   ["enqueue", "/enqueue?name=report"],
   ["send", "/send?job=2&message=approved&key=7"],
@@ -169,7 +172,7 @@ test("the list of forms has every form that a page renders or the source names",
       /(?<=\bbutton\(")[^"]+/g,
     ))
       found.add(name);
-  expect(found).toEqual(new Set(FORMS.map(([name]) => name)));
+  expect(found).toEqual(new Set([...FORMS, ...STATE_FORMS].map(([name]) => name)));
 });
 
 async function navigate(act: () => Promise<unknown>): Promise<void> {
@@ -181,6 +184,8 @@ async function submit(action: string, confirms: boolean): Promise<string | null>
   await page.evaluate(`
     for (const details of document.querySelectorAll("details")) details.open = true;
     for (const input of document.querySelectorAll("[name=job], [value=keep]")) input.checked = true;
+    for (const field of document.querySelectorAll("[name=for], [name=running]")) field.value = "300";
+    for (const field of document.querySelectorAll("[name=runAt]")) field.value = "2090-01-01 10:00";
     for (const field of document.querySelectorAll("textarea")) field.value = '"typed"';`);
   const buttons = [
     `button[value="${action}"], .json-form button`,
@@ -211,6 +216,20 @@ test.skipIf(chromiumPath === undefined).for(FORMS)(
       await submit(action, confirms);
     }
     expect(actions).toBe(1);
+  },
+);
+
+test.skipIf(chromiumPath === undefined).for(STATE_FORMS)(
+  "in Chromium, %s on %s acts once, and again only if it has been undone",
+  async ([action, path]) => {
+    actions = 0;
+    await page.goto(origin + path);
+    await submit(action, false);
+    const repeat = () =>
+      answer(new Request(origin + path, { method: "POST", headers: { origin }, body: sent }));
+    expect([(await repeat()).status, actions]).toEqual([409, 1]);
+    await restore();
+    expect([(await repeat()).status, actions]).toEqual([303, 2]);
   },
 );
 

@@ -145,8 +145,8 @@ describe.skipIf(chromiumPath === undefined)("in Chromium", () => {
     expect(await click(bob, "Change limit")).toMatch(/^Limit changed/);
     await ada.getByLabel("Jobs at once", { exact: true }).fill("3");
     expect(await click(ada, "Change limit")).toContain("the override has changed");
-    expect(await admin.listOverrides(db)).toMatchObject([
-      { limit: { running: 5, starts: { count: 10 } } },
+    expect(await admin.listOverrides(db)).toEqual([
+      { queue: "default", limitKey: null, limit: { starts: { count: 10, perMs: 60_000 } } },
     ]);
   });
 

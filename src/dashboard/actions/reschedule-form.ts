@@ -5,7 +5,6 @@ import { html, type Markup } from "../ui/html.js";
 import { encodeResults } from "../ui/layout.js";
 import { clockOf, timeAttribute, timeLabel } from "../ui/typed-time.js";
 import { button, hiddenInput, messagePage } from "../ui/widgets.js";
-import { backLink } from "./form-pages.js";
 
 /** Uses a text field, because a `datetime-local` picker takes no offset. */
 export const rescheduleForm = (fields: URLSearchParams): Markup =>
@@ -13,14 +12,6 @@ export const rescheduleForm = (fields: URLSearchParams): Markup =>
 <input name="runAt" value="${fields.get("runAt")}"${timeAttribute(fields, "runAt")} required autocomplete="off" aria-describedby="time-help"></label>\
 ${button("reschedule", "Set due time")}</form>
 <p class="none" id="time-help">For another time zone, end with its offset, as in 2030-11-01 15:00+01:00. A time in the past makes the job due now.</p>`;
-
-/** Adds a submitted reschedule form to its error page, so that the operator's input is not lost. */
-export function withRescheduleForm(page: Page, request: PageRequest, form: URLSearchParams): Page {
-  if (form.get("action") !== "reschedule") return page;
-  const content = html`<div role="alert" data-live="0">${page.content}</div>
-${rescheduleForm(form)}${backLink(request)}`;
-  return { ...page, content };
-}
 
 export async function reschedule(
   request: PageRequest,
@@ -30,6 +21,9 @@ export async function reschedule(
   const runAt = parseLocalTimestamp("The due time", form.get("runAt") ?? "", clockOf(form));
   const result = await request.admin.reschedule(request.db, id, { runAt });
   if (result !== "busy") return encodeResults([result]);
-  const text = "The job is locked by another transaction. Try again.";
-  return withRescheduleForm(messagePage(409, "Not rescheduled", text), request, form);
+  return messagePage(
+    409,
+    "Not rescheduled",
+    "The job is locked by another transaction. Try again.",
+  );
 }

@@ -19,6 +19,14 @@ const VOLATILE_FIELDS: ReadonlySet<string> = new Set([
   "retryOnly",
 ]);
 
+/**
+ * These set a state, and `seen` refuses them if it has changed, as it has after their own first
+ * submission. A receipt would go on answering "Paused" after the queue was resumed.
+ */
+const setsSeenState = (form: URLSearchParams): boolean =>
+  /^(pause|resume|set|reset|clear|cancel|reschedule|skip)\b/.test(form.get("action") ?? "") &&
+  Boolean(form.get("seen"));
+
 const dateDaysAgo = (days: number): string =>
   new Date(Date.now() - days * 86_400_000).toISOString().slice(0, 10);
 
@@ -59,7 +67,7 @@ export async function submitOnce<Refusal extends object>(
   { form, token, onError }: Submission,
   act: () => Promise<string | Refusal>,
 ): Promise<string | Refusal | undefined> {
-  if (token === undefined) return act();
+  if (token === undefined || setsSeenState(form)) return act();
   const key = await getReceiptKey(token, form);
   const before = dateDaysAgo(MAX_FORM_AGE_DAYS + 1);
   const receipt = { key, before, isResumable: form.has("preview"), onError };

@@ -92,10 +92,11 @@ ${hasSearch && search}${searchSuggestions(defined)}
 <aside id="not-live" aria-live="polite"><p hidden>Not live since <time></time>: <span></span></p></aside>`;
 }
 
+const REPEAT_PREFIX = "Nothing was done, because this form was already submitted. Its result was: ";
+
 const renderActionResult = ({ encodedResults }: LayoutContext): Markup | undefined => {
   const results = encodedResults?.replace(/^repeated\./, "") ?? null;
-  const repeat =
-    results === encodedResults ? "" : "This form was already submitted. Its result was: ";
+  const repeat = results === encodedResults ? "" : REPEAT_PREFIX;
   const message = actionResultText(results)?.replace(/^/, repeat);
   if (message === undefined) return undefined;
   // The script has removed the result from the address, which an empty link loads again.

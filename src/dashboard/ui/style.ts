@@ -34,7 +34,8 @@ h1, th, td, dd, code, pre, .error, a, bdi, small, time { unicode-bidi: isolate; 
 .skip:focus { clip-path: none; width: auto; height: auto; padding: 8px; background: var(--card); z-index: 1; }
 
 header { display: flex; align-items: center; gap: 8px; background: var(--card); border-bottom: 1px solid var(--line); padding: 0 max(16px, 50vw - 680px); }
-.app { display: flex; align-items: center; gap: 8px; min-width: 0; max-width: 30%; margin: 0 16px 0 0; }
+.app { display: flex; align-items: center; gap: 8px; max-width: 30%; margin: 0 16px 0 0; overflow-wrap: break-word; }
+.app > * { min-width: 0; }
 .app img { flex: none; }
 .app .badge { color: var(--ink); background: var(--tint); border-color: var(--line); white-space: normal; }
 header nav { display: flex; flex: none; flex-wrap: wrap; gap: 0 14px; margin-right: auto; }
@@ -128,12 +129,13 @@ pre { background: var(--tint); border-radius: 5px; padding: 10px 12px; margin: 8
 
 @media (max-width: 1199px) {
   header { flex-wrap: wrap; gap: 0 8px; padding-top: 10px; }
-  .app { flex: 1; max-width: none; }
+  .app { flex: 1; max-width: 100%; margin: 0; }
   header nav { order: 1; flex: 1 0 100%; padding: 4px 0; }
   header a { padding: 6px 0 4px; }
 }
 @media (max-width: 640px) {
   .wide { display: none; }
+  #zone { max-width: 96px; }
   .json-form textarea { font-size: 16px; }
   .narrow { display: block; }
   th, td { padding: 7px 6px; }

@@ -3,6 +3,7 @@ import { type Count, exactly } from "../../admin/counts/count.js";
 import { countJobs } from "../../admin/counts/count-jobs-sql.js";
 import { drizzleExecutor } from "../../db/executor.js";
 import { hasClaimLimit, type StoredLimit } from "../../define/queue-limits.js";
+import type { LimitTarget } from "../../features/limits/admin.js";
 import type { StoredOverride, Subject } from "../../features/limits/overrides-sql.js";
 import {
   countWaitingJobs,
@@ -15,7 +16,7 @@ import type { ActingScope } from "../seen/read-facts.js";
 
 /** The state of one limit key, or of a whole queue. */
 export interface LimitEntry extends Subject {
-  /** A queue's limit, after its override. */
+  /** The limit, after its override. */
   readonly current?: StoredLimit;
   /** The override. */
   readonly limit?: StoredLimit;
@@ -40,7 +41,7 @@ const MAX_KEYS_LISTED = 30;
 const KEY_BUDGET = MAX_KEYS_LISTED * MAX_COUNTED_JOBS;
 
 /** Prefers the app's limits to the stored ones, which workers write only when they claim. */
-export async function readCurrentLimits(
+async function readCurrentLimits(
   { appQueue, db, tables }: ActingScope,
   queues: readonly string[],
   overrides: readonly StoredOverride[],
@@ -55,6 +56,22 @@ export async function readCurrentLimits(
     const current = code && hasClaimLimit(code) ? { ...code, ...set, perKey } : stored.get(queue);
     return current ? [{ queue, limitKey: null, current }] : [];
   });
+}
+
+/** Reads one entry, which {@link readLimits} may leave out. A key's `current` is its own limit. */
+export async function readLimitEntry(scope: ActingScope, target: LimitTarget): Promise<LimitEntry> {
+  const { admin, db } = scope;
+  const { queue } = target;
+  const limitKey = target.limitKey === undefined ? null : String(target.limitKey);
+  // The queue's own row is listed before those of its keys.
+  const overrides = await admin.listOverrides(db, { queue, limit: 1 });
+  const [ofQueue] = await readCurrentLimits(scope, [queue], overrides);
+  const [throttle] = await admin.listThrottles(db, { ...target, limit: 1 });
+  const entry = { queue, limitKey, ...(throttle?.limitKey === limitKey && throttle) };
+  if (limitKey === null)
+    return { ...entry, ...ofQueue, ...overrides.find((each) => each.limitKey === null) };
+  const [own] = await admin.listOverrides(db, target);
+  return { ...entry, ...own, current: { ...ofQueue?.current?.perKey, ...own?.limit } };
 }
 
 export async function readLimits(scope: ActingScope): Promise<LimitsReading> {

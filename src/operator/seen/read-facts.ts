@@ -33,6 +33,7 @@ interface NamedSubject {
   readonly name: string;
   /** A limit key, or the key of a user schedule. */
   readonly key: string | null;
+  readonly action: string;
 }
 
 export type Subject = JobSubject | NamedSubject;
@@ -76,12 +77,12 @@ const LOCK_SEEN_LIMIT = statement(
 const IS_SAME_THROTTLE = statement(
   "is_same_throttle",
   `
-  select bool_or(abs(later_ms) < 1::float8) and bool_and(later_ms < 1::float8 or exists (
+  select (bool_or(abs(later_ms) < 1::float8) or $may_have_ended::boolean) and bool_and(later_ms < 1::float8 or exists (
     select from generate_series(0, 9) as level (priority) cross join lateral (
       select from {jobs} where ${isReady()} and queue = $name::text and priority = level.priority
         and available_at = held_until and waits_for = 'snooze' limit 1
     ) as job
-  )) as same
+  )) is not false as same
   from (
     select held_until, date_part('epoch', held_until) * 1000::float8 - $ms::float8 as later_ms from {limits}
     where of_queue = $name::text and limit_key = coalesce($key::text, '') and held_until > statement_timestamp()
@@ -134,7 +135,7 @@ async function readJobFacts(
 
 async function readLimitFacts(
   scope: ActingScope,
-  { kind, name, key }: NamedSubject,
+  { kind, name, key, action }: NamedSubject,
   seen: string,
 ): Promise<Facts> {
   const { admin, db, tables } = scope;
@@ -146,7 +147,9 @@ async function readLimitFacts(
     return { limit: override?.limitKey === key ? override.limit : null };
   }
   const ms = Date.parse(String(decodeFacts(seen).get("until")).replaceAll('"', ""));
-  if ((await readRow(scope, IS_SAME_THROTTLE, { name, key, ms: ms || 0 }))?.["same"]) return {};
+  // Handlers' throttles come and go, and must not keep an operator from holding their queue.
+  const values = { name, key, ms: ms || 0, may_have_ended: action === "set-throttle" };
+  if ((await readRow(scope, IS_SAME_THROTTLE, values))?.["same"]) return {};
   const [throttle] = await admin.listThrottles(db, filter);
   return { until: throttle?.limitKey === key ? throttle.until : null };
 }

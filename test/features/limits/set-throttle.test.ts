@@ -145,20 +145,12 @@ test("the API warns once of a job's name as a queue, unless something matches", 
   );
 });
 
-test("the dashboard names the job's queue after a filter or an action", async () => {
+test("the dashboard names the job's queue after a filter", async () => {
   const warn = vi.spyOn(console, "warn").mockImplementation(() => {});
   onTestFinished(() => warn.mockRestore());
   const hint = HINT.replaceAll('"', "&quot;");
   expect((await browser.get("/jobs?status=queued&queue=charge")).text).toContain(hint);
   expect((await browser.get("/jobs?status=queued&queue=pay")).text).not.toContain("is a job");
-  for (const action of [
-    "pause-queue",
-    "resume-queue",
-    "set-throttle",
-    "clear-throttle",
-    "set-limit",
-  ])
-    expect((await browser.post("", { action, name: "charge", for: "1" })).text).toContain(hint);
 });
 
 const HOLD = { action: "set-throttle", name: "pay", key: "acme", for: "2", unit: "hours" };
@@ -168,7 +160,7 @@ test("the limits page shows an idle queue's limit, and holds a customer", async 
   expect((await browser.get("/limits")).text).toContain("9 at once, per key: 2 at once");
   const { text } = await browser.post("/limits", HOLD);
   expect(text).toMatch(/^Throttled\. The hold ends at .* UTC in 2 h \. No matching job/);
-  expect(text).toMatch(/acme pay pay throttled ends in 2 h Clear throttle/);
+  expect(text).toMatch(/acme pay pay throttled until [\d :-]+ UTC in 2 h Clear throttle/);
   expect((await browser.post("/limits", { ...HOLD, for: "1" })).text).toContain("lasts longer");
 });
 
@@ -208,24 +200,16 @@ test.for<[Record<string, string>, object]>([
   expect((await admin.listOverrides(db)).map((each) => each.limit)).toEqual([limit]);
 });
 
-test("a queue's Change link fills in the form, if changes are allowed", async () => {
+test("a queue's Change link leads to its limit and form, if changes are allowed", async () => {
   const link = /href="([^"]*)#change"/;
   const href = link.exec((await ratedBrowser.get("/limits")).body)?.[1] ?? "";
   const { body } = await ratedBrowser.get(resolveLink("/limits", href));
   const form = body.slice(body.indexOf('id="change"'));
-  expect(form).toContain('<option value="pay" selected>');
-  const values = { starts: 10, seconds: 1.1, keyrunning: 2, keyseconds: 60 };
-  for (const [name, value] of Object.entries(values))
-    expect(form).toContain(`name="${name}" value="${value}"`);
+  expect(form).toContain('name="name" value="pay"');
+  expect(form).toMatch(
+    /It is now 1000 at once, 10 starts per 1100 ms, per key: 2 at once, 3 starts per 1 min/,
+  );
   expect((await browse(fixture, { queue: rated }).get("/limits")).body).not.toMatch(link);
-});
-
-test("a refused form offers the same queues as before", async () => {
-  const queuesOf = (body: string) => body.split('id="change"')[1]?.match(/<option value="\w+"/g);
-  const { body } = await ratedBrowser.get("/limits");
-  expect(body.split('id="change"')[1]).toContain('name="offered" value="pay"');
-  const refused = await ratedBrowser.post("/limits", { ...CHANGE, running: "0", offered: "pay" });
-  expect(queuesOf(refused.body)).toEqual(queuesOf(body));
 });
 
 test("the overview links to the limits where it advises raising one", async () => {
@@ -251,7 +235,7 @@ test.for<[Record<string, string>, string]>([
   const { status, body } = await browser.post("/limits", form);
   expect(status).toBe(400);
   expect(body).toContain(kept);
-  expect(body).toContain('<option value="pay" selected>');
+  expect(body).toContain('name="name" value="pay"');
 });
 
 test.for<[string, Partial<DashboardOptions>, string]>([
