@@ -177,7 +177,7 @@ export const RECIPES: readonly Recipe[] = [
   },
   {
     name: "Snooze",
-    block: ["docs/guide/retries.md", "Not ready after an hour."],
+    block: ["docs/guide/retries.md", "not ready yet"],
     start: startReports,
     work: forEachId("/exports/"),
     outlastsSeconds: DEFAULT_RETRIES_SECONDS,
