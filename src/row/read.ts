@@ -106,8 +106,16 @@ export const epochMsToDateOrNull = (at: number | string | null): Date | null =>
  * Parses an `error_history` entry. Tolerates any JSON, since the row may have been edited manually.
  */
 export function readStoredError(json: unknown): StoredError {
-  const { attempt, at, startedAt, worker, step, stepRanMs, afterStep }: UnknownRecord =
-    Object(json);
+  const {
+    attempt,
+    at,
+    startedAt,
+    worker,
+    step,
+    stepRanMs,
+    afterStep,
+    unfinishedSteps,
+  }: UnknownRecord = Object(json);
   return {
     attempt: typeof attempt === "number" ? attempt : 0,
     at: toStringOrNull(at) ?? "",
@@ -116,6 +124,11 @@ export function readStoredError(json: unknown): StoredError {
     ...(typeof step === "string" && { step }),
     ...(isIntegerPair(stepRanMs) && { stepRanMs }),
     ...(typeof afterStep === "string" && { afterStep }),
+    ...(Array.isArray(unfinishedSteps) && {
+      unfinishedSteps: unfinishedSteps.filter(
+        (each) => typeof each?.name === "string" && isIntegerPair(each.ranMs),
+      ),
+    }),
     ...parseStoredCause(json),
   };
 }

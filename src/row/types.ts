@@ -43,8 +43,22 @@ export interface StoredError extends StoredCause {
    * The name of a step whose error the handler caught in this attempt, before this error occurred.
    */
   readonly afterStep?: string | undefined;
+  /**
+   * The steps other than `step` that this attempt began and did not store, up to 100. May be
+   * missing if there are none. A lost worker or an older release never writes it.
+   */
+  readonly unfinishedSteps?: readonly UnfinishedStep[] | undefined;
   /** Set if the job may join a handler batch after this error. Otherwise it runs alone. */
   readonly batch?: BatchRetry | undefined;
+}
+
+/** A step that threw, or that was interrupted when its attempt ended. */
+export interface UnfinishedStep {
+  readonly name: string;
+  /** When its function started and ended, in milliseconds before the attempt's error. */
+  readonly ranMs: readonly [began: number, ended: number];
+  /** The first line of its error. Missing if it was interrupted. */
+  readonly error?: string | undefined;
 }
 
 /** Which batches a job may join after an error. */

@@ -1,18 +1,29 @@
-import type { StoredError } from "../../row/types.js";
+import { sanitizeString } from "../../base/sanitize-error.js";
+import { monotonicMs } from "../../base/time.js";
+import { MAX_UNFINISHED_STEPS } from "../../row/progress.js";
+import type { StoredError, UnfinishedStep } from "../../row/types.js";
 
 /** The fields of a stored error that refer to steps. */
 export type ErrorStepFields = Pick<StoredError, "step" | "stepRanMs" | "afterStep">;
 
 type StepErrorLocator = { getFailedStepInfo(error: unknown): ErrorStepFields };
 
+/** One call of a step's function. Its times are on the monotonic clock. */
+export interface StepAttempt {
+  readonly startedAtMs: number;
+  endedAtMs?: number;
+  error?: string;
+}
+
 /**
- * Tracks whether a run has used steps, whether one is running, and which one threw.
+ * Tracks whether a run has used steps, which of them have no row yet, and which one threw.
  * `features/steps/` updates it.
  */
 export class StepTracker {
   #hasUsedSteps = false;
   #onFirstStep: (() => void) | undefined;
   #stepsInFlight = 0;
+  readonly #unstored = new Map<string, StepAttempt>();
   #errorLocator: StepErrorLocator | undefined;
 
   /** True once the handler has taken a step in this run, or is known to have in an earlier one. */
@@ -35,12 +46,31 @@ export class StepTracker {
     return this.#stepsInFlight > 0;
   }
 
-  stepStarted(): void {
+  stepStarted(name: string, attempt: StepAttempt): void {
     this.#stepsInFlight += 1;
+    this.#unstored.set(name, attempt);
   }
 
   stepFinished(): void {
     this.#stepsInFlight -= 1;
+  }
+
+  /** Called once a row has the step's value or error. */
+  stepStored(name: string): void {
+    this.#unstored.delete(name);
+  }
+
+  /** The steps that may have used their keys, although no row says so. */
+  listUnfinished(except?: string): readonly UnfinishedStep[] {
+    const nowMs = monotonicMs();
+    return [...this.#unstored]
+      .filter(([name]) => name !== except)
+      .slice(0, MAX_UNFINISHED_STEPS)
+      .map(([name, { startedAtMs, endedAtMs = nowMs, error }]) => ({
+        name: sanitizeString(name, name.length),
+        ranMs: [Math.round(nowMs - startedAtMs), Math.round(nowMs - endedAtMs)],
+        error,
+      }));
   }
 
   recordStepError(errors: StepErrorLocator): void {

@@ -7,8 +7,10 @@
 import { type EventError, eventErrorWithStack } from "../../base/event-error.js";
 import type { AttemptEndEvent, EventAttempt, QueueEvent } from "../../base/events.js";
 import { sanitizeError } from "../../base/sanitize-error.js";
+import { errorKind } from "../../errors.js";
 import type { FailureMetadata } from "../../row/failure-metadata.js";
 import type { NewJob } from "../../row/insert.js";
+import type { ProgressUpdate } from "../../row/progress.js";
 import type { BatchRetry } from "../../row/types.js";
 import { formatErrorSummary, type Outcome } from "../attempt/outcome.js";
 import { attemptEventFields, type LeasedJob } from "../lease/leased-job.js";
@@ -91,7 +93,7 @@ export const OUTCOME_MAPPINGS: { readonly [O in Outcome as O["kind"]]: OutcomeMa
   retry: {
     settlement: (leased, { error, delayMs, isUncounted = false, batch }) =>
       buildStatusChange("queued", {
-        ...serializeError(leased, error, batch),
+        ...serializeError(leased, error, { batch }),
         delayMs,
         isUncounted,
       }),
@@ -104,7 +106,10 @@ export const OUTCOME_MAPPINGS: { readonly [O in Outcome as O["kind"]]: OutcomeMa
   },
   fail: {
     settlement: (leased, { error, isWritten, batch }) =>
-      buildStatusChange("failed", isWritten ? {} : serializeError(leased, error, batch)),
+      buildStatusChange(
+        "failed",
+        isWritten ? {} : serializeError(leased, error, { batch, isFinal: true }),
+      ),
     event: "job.failed",
     eventFields: (leased, { error }) => ({ error: toEventError(leased, error) }),
     countsAs: "failed",
@@ -202,7 +207,7 @@ export function toSettleItem(
     claimedUs: leased.job.claimedUs,
     settlement,
     journalWorkerId,
-    progress: leased.progress,
+    progress: toProgressUpdate(leased, settlement),
     recordsIdempotencyKey:
       outcome.kind === "done" && outcome.by === "handler" && leased.job.idempotencyKey !== null,
   };
@@ -246,8 +251,32 @@ export const mayFail = (
 ): outcome is Extract<Outcome, { kind: "fail" | "release" }> =>
   outcome.kind === "fail" || (outcome.kind === "release" && outcome.error !== undefined);
 
-function serializeError(leased: LeasedJob, thrown: unknown, batch?: BatchRetry): SerializedError {
-  const stored = { ...sanitizeError(thrown), ...leased.findErrorStep(thrown), batch };
+/** A cancel, a release or a snooze stores no error that could name its steps (ADR 0060). */
+function toProgressUpdate(leased: LeasedJob, settlement: Settlement): ProgressUpdate | undefined {
+  const { progress, steps, escaper, job } = leased;
+  if (settlement.kind !== "end" || settlement.error !== null || !steps?.isDurable) return progress;
+  const named = steps
+    .listUnfinished()
+    .map(({ name, ranMs: [forMs] }) => ({ name: escaper.text(name), forMs }));
+  const isNews = named.length > 0 || leased.abortReason?.code === "JOB_CANCELLED";
+  return isNews ? { ...progress, steps: { run: job.leaseVersion, named } } : progress;
+}
+
+/** `isFinal` marks the error that failed the job, so that its timeline can show a requeue. */
+function serializeError(
+  leased: LeasedJob,
+  thrown: unknown,
+  marks?: { readonly batch: BatchRetry | undefined; readonly isFinal?: true },
+): SerializedError {
+  const unfinished = leased.steps?.listUnfinished(leased.findErrorStep(thrown).step) ?? [];
+  // After an interruption, an empty list tells that it struck between steps.
+  const isNews = unfinished.length > 0 || errorKind(thrown) === "AttemptError";
+  const stored = {
+    ...sanitizeError(thrown),
+    ...leased.findErrorStep(thrown),
+    ...(isNews && { unfinishedSteps: unfinished }),
+    ...marks,
+  };
   // The server fills in "at". The null placeholder only fixes the order of the keys.
   return {
     error: leased.escaper.json(

@@ -22,6 +22,7 @@ import { notifyWorkersSql } from "../../enqueue/wake.js";
 import { type FailureMetadata, metadataIfFailedSql } from "../../row/failure-metadata.js";
 import { type Attempt, batchFenceSql, batchFenceValues } from "../../row/fence.js";
 import type { NewJob } from "../../row/insert.js";
+import { type ProgressUpdate, updatedProgressSql } from "../../row/progress.js";
 import { hasStatus } from "../../row/states.js";
 import {
   ATTEMPT_METADATA_SQL,
@@ -33,7 +34,6 @@ import {
   setReplacedAt,
   TRIMMED_ERROR_HISTORY_SQL,
 } from "../../row/transitions.js";
-import type { StoredProgress } from "../../row/types.js";
 import { IDEMPOTENCY_COLUMNS, insertProcessedKeysSql } from "../commit/commit-sql.js";
 import { insertThrottlesCte, THROTTLE_COLUMNS } from "./throttle-sql.js";
 
@@ -108,8 +108,8 @@ export interface SettleItem extends Attempt {
    * next job with that key.
    */
   readonly freedOrderingKey?: { readonly queue: string; readonly key: string } | undefined;
-  /** The progress that the handler last reported. */
-  readonly progress?: StoredProgress | undefined;
+  /** The progress that the handler last reported and, for `end`, the steps that it was in. */
+  readonly progress?: ProgressUpdate | undefined;
   /**
    * The worker's id, if it records deleted jobs in the journal table. The same in all items of a
    * statement.
@@ -335,8 +335,9 @@ const OUTCOME_FIELD_SQL = {
 
 const PROCESSED_KEY_COLUMNS = `${IDEMPOTENCY_COLUMNS}, result, status`;
 const RESULT_TO_STORE_SQL = `coalesce(${OUTCOME_FIELD_SQL.json("result")}, result)`;
-const SET_PROGRESS_SQL =
-  "progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)";
+const REPORT_SQL = "(select $progress::text::jsonb) -> job.id::text";
+const setProgressSql = (kind: SettlementKind): string =>
+  `progress = coalesce(${kind === "end" ? updatedProgressSql(REPORT_SQL) : REPORT_SQL}, progress)`;
 const DELAY_MS_SQL = `${OUTCOME_FIELD_SQL.text("delayMs")}::bigint`;
 const DELAY_END_SQL = `statement_timestamp() + interval '1 millisecond' * coalesce(${DELAY_MS_SQL}, 0)::float8`;
 /** SQL for why a job is delayed: 'retry' if the attempt had an error, and otherwise 'snooze'. */
@@ -393,7 +394,7 @@ function lockAndWriteCtes(kind: SettlementKind, shape: SettleVariant): readonly 
       and ${hasStatus(kind === "discard" ? "done" : "running")}
     for ${deletesRow(kind) ? "update" : "no key update"} skip locked
   )`;
-  const progress = shape.hasResultOrProgress && kind !== "leave" ? `, ${SET_PROGRESS_SQL}` : "";
+  const progress = shape.hasResultOrProgress && kind !== "leave" ? `, ${setProgressSql(kind)}` : "";
   const write = deletesRow(kind)
     ? "delete from only {jobs} as job"
     : ` update only {jobs} as job set ${buildSetClause(kind, shape)}${progress}`;

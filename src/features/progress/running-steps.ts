@@ -6,7 +6,7 @@
 import { sanitizeString } from "../../base/sanitize-error.js";
 import { monotonicMs } from "../../base/time.js";
 import type { LeasedJob } from "../../engine/lease/leased-job.js";
-import type { SlowSteps } from "./sql.js";
+import { MAX_UNFINISHED_STEPS, type ReportedSteps } from "../../row/progress.js";
 
 interface RunningStep {
   readonly leased: LeasedJob;
@@ -16,7 +16,6 @@ interface RunningStep {
 
 const SLOW_STEP_THRESHOLD_MS = 1_000;
 const SLOW_STEP_CHECK_MS = 500;
-const MAX_LISTED_STEPS_PER_JOB = 100;
 
 /**
  * Tracks running steps, to find those that take a second or longer.
@@ -77,12 +76,12 @@ export function createSlowStepTracker(wake: () => void) {
     },
     /**
      * Returns the job's running steps that have taken a second or longer. Undefined if no step of
-     * this run has taken that long.
+     * this run has taken that long, or if it has ended, since its outcome then has the final list.
      */
-    getSlowSteps(leased: LeasedJob): SlowSteps | undefined {
+    getSlowSteps(leased: LeasedJob): ReportedSteps | undefined {
       const steps = slowSteps.get(leased);
-      if (steps === undefined) return undefined;
-      const named = [...steps].slice(0, MAX_LISTED_STEPS_PER_JOB).map(({ name, startedAtMs }) => ({
+      if (steps === undefined || leased.phase !== "running") return undefined;
+      const named = [...steps].slice(0, MAX_UNFINISHED_STEPS).map(({ name, startedAtMs }) => ({
         name: sanitizeString(name, name.length),
         forMs: Math.round(monotonicMs() - startedAtMs),
       }));

@@ -4,6 +4,7 @@ import { pgIntArray, readIntegers, statement } from "../../db/statements/stateme
 import type { TableNames } from "../../db/table-names.js";
 import { withoutJit } from "../../db/transactions/transaction-settings.js";
 import { type Attempt, batchFenceSql, batchFenceValues } from "../../row/fence.js";
+import { type ProgressUpdate, updatedProgressSql } from "../../row/progress.js";
 import {
   hasStatus,
   isUnfinished,
@@ -11,7 +12,7 @@ import {
   WAS_CANCELLED_WHILE_RUNNING,
 } from "../../row/states.js";
 import { childCountSql, unfinishedAwaitedJobsSql, unfinishedChildrenSql } from "../../row/steps.js";
-import type { Progress, StoredProgress } from "../../row/types.js";
+import type { Progress } from "../../row/types.js";
 
 /**
  * SQL for a job's current progress as jsonb, or null if none was reported.
@@ -114,13 +115,6 @@ export async function countChildren(
   );
 }
 
-/** The slow steps that a job is running, with their elapsed times. */
-export interface SlowSteps {
-  /** The job's `lease_version` while it ran these steps. A new claim makes the list stale. */
-  readonly run: number;
-  readonly named: readonly { readonly name: string; readonly forMs: number }[];
-}
-
 /**
  * SQL for the steps that a job is running, or was running when it was stopped, as a JSON array of
  * `{ name, startedMs }`. Null if none were recorded.
@@ -131,21 +125,9 @@ export const RUNNING_STEPS_SQL = `
     from pg_catalog.jsonb_array_elements(progress #> '{steps,named}') as running_step
   ) end`;
 
-/** A progress update for one attempt: the handler's report, its slow steps, or both. */
 export interface ReportedProgress extends Attempt {
-  readonly progress: Partial<StoredProgress> & { readonly steps?: SlowSteps | undefined };
+  readonly progress: ProgressUpdate;
 }
-
-/**
- * SQL for the updated `progress` column. A report from the handler replaces the column's value. An
- * update that only lists slow steps is merged into the value, so the last report is kept.
- */
-const NEW_PROGRESS_SQL = `(
-  select coalesce(case when not report ? 'run' then job.progress end, '{}') || report || case
-    when report ? 'steps' then jsonb_build_object('stepsAtMs', date_part('epoch', statement_timestamp()) * 1000::float8) else '{}'
-  end
-  from (select (select by_id from reported) -> job.id::text as report) as own
-)`;
 
 const IS_REPORTING_JOB = `id = any($report_ids::text::bigint[]) and ${isUnfinished()} and ${batchFenceSql("report")}`;
 
@@ -158,7 +140,7 @@ const WRITE_PROGRESS = statement(
     select id from {jobs} where ${IS_REPORTING_JOB} for no key update skip locked
   ),
   written as (
-    update {jobs} as job set progress = ${NEW_PROGRESS_SQL}
+    update {jobs} as job set progress = ${updatedProgressSql("(select by_id from reported) -> job.id::text")}
     where id = any(array(select id from locked))
   )
   select string_agg(id::text, ',') as skipped from {jobs}

@@ -9,7 +9,7 @@ test("a timeout or a cancellation settles a job at once if nothing depends on it
     limits: { default: {} },
   });
   const [slow, cancelled] = [claim(), claim({ id: 2 })];
-  slow.ensureStepTracker().stepStarted();
+  slow.ensureStepTracker().stepStarted("pay", { startedAtMs: 0 });
   slow.ensureStepTracker().stepFinished();
   lifecycle.cancel(cancelled);
   lifecycle.cancel(claim({ id: 3, orderingKey: "unstarted" }));
@@ -32,7 +32,10 @@ interface Dependency extends SimulationOptions {
 
 test.for<[string, Dependency]>([
   ["a commit in flight", { begin: (leased) => leased.recordCommit("committing") }],
-  ["a step in flight", { begin: (leased) => leased.ensureStepTracker().stepStarted() }],
+  [
+    "a step in flight",
+    { begin: (leased) => leased.ensureStepTracker().stepStarted("pay", { startedAtMs: 0 }) },
+  ],
   ["a deferred function", { begin: (leased) => defer([leased], hang, undefined) }],
   ["a whenCancelled job", { definition: { whenCancelled: "undo" } }],
   ["an ordering key", { orderingKey: "a" }],

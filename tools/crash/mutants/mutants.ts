@@ -172,7 +172,7 @@ export const OTHER_MUTANTS: readonly Mutant[] = [
   },
   {
     name: "a handler error does not consume an attempt",
-    changes: [["(leased, error, batch), delayMs, «isUncounted», }", "isUncounted: true"]],
+    changes: [["(leased, error, { batch }), delayMs, «isUncounted», }", "isUncounted: true"]],
     expects: ["I12", "I5"],
   },
   {

@@ -147,7 +147,17 @@ end_item as materialized (
     )
   )
   else error_history end,
-  progress = coalesce((select $progress::text::jsonb) -> job.id::text, progress)
+  progress = coalesce(
+    (
+      select case
+      when report ? 'run' then jsonb_strip_nulls(jsonb_build_object('steps', job.progress -> 'steps', 'stepsAtMs', job.progress -> 'stepsAtMs'))
+      else coalesce(job.progress, '{}') end || report || case
+      when report ? 'steps' then jsonb_build_object('stepsAtMs', date_part('epoch', statement_timestamp()) * 1000::float8)
+      else '{}' end
+      from (select (select $progress::text::jsonb) -> job.id::text as report) as own
+    ),
+    progress
+  )
   where ctid = any(array(select ctid from end_item))
   returning id,
   name,
