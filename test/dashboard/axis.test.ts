@@ -1,6 +1,7 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
-import { createAxis, type TimeSpan } from "../../src/dashboard/run/axis.js";
+import { createAxis } from "../../src/dashboard/run/axis.js";
+import type { TimeSpan } from "../../src/operator/job/timeline.js";
 
 const START_MS = Date.UTC(2026, 0, 1) + 123;
 const UNIT_MS: Record<string, number> = { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5 };

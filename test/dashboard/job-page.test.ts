@@ -68,7 +68,7 @@ test.for([
   const [action, flags, steps] = row;
   const id = await failOrder();
   const path = `/jobs/${id}`;
-  const marker = action === "requeue-from" ? 'value="charge"' : `value="${action}"`;
+  const marker = action === "requeue-from" ? 'value="from=charge"' : `value="${action}"`;
   const asked = await browser.post(path, {
     ...hiddenFields(await browser.get(path), marker),
     action,

@@ -124,7 +124,7 @@ test("the timeline of a job with retried steps draws one bar per step attempt", 
     /load done .*? Log \S+ info &lt;b&gt;loaded Error: &lt;why&gt; at .*? Started .* Error: no &lt;card&gt; attempt 2/,
   );
   expect(text).not.toContain("marker");
-  expect(body.match(/name="step" value="\w+"/g)).toHaveLength(3);
+  expect(body.match(/name="steps" value="from=\w+"/g)).toHaveLength(3);
 
   const fields = { action: "requeue-from", job: String(id), step: "card" };
   expect((await browser.post(`/jobs/${id}`, fields)).text).toMatch(/^Requeued\./);
@@ -339,7 +339,7 @@ test("a job cancelled while running shows how long it ran, and in which step it 
   expect((await browse(fixture).get(`/jobs/${id}`)).body).not.toContain('<rect class="cut"');
 
   await fixture.rows("update queue_jobs set progress = null");
-  expect(await getTimelineLabels(id)).toEqual(["Attempt 1 stopped", "load done"]);
+  expect(await getTimelineLabels(id)).toEqual(["load done", "Attempt 1 stopped"]);
   await fixture.rows("delete from queue_steps");
   expect(await getTimelineRows(id)).toMatchObject([
     { label: "Attempt 1 stopped", tones: ["over"] },

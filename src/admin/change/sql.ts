@@ -47,6 +47,8 @@ export interface Remark<A> {
    * `handled` means that it was requeued although its parent no longer needs it.
    */
   readonly despite?: A;
+  /** Set if a requeue's result is `unknown` because the job is debounced. */
+  readonly mayBeOutdated?: true;
 }
 
 export interface JobChangeResult<A> {

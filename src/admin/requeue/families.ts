@@ -32,6 +32,7 @@ import {
   unnestChildrenSql,
 } from "../../row/steps.js";
 import type { JobState, StoredError } from "../../row/types.js";
+import type { Story } from "../story/story.js";
 
 /** A job with the step and parent data needed to decide on a requeue. */
 export interface JobForRequeue {
@@ -81,6 +82,8 @@ export interface JobForRequeue {
    * loads every step that has child jobs. The `from` option loads all steps.
    */
   readonly steps: readonly StepForRequeue[];
+  /** What the job has run. Read only for a requested job whose steps are to be named. */
+  readonly story?: Story | undefined;
 }
 
 /** A reference from a child job to a parent step that waits or waited for it. */

@@ -1,6 +1,7 @@
 /** Words the decision on a requeue for the operator. */
 import { formatList, pluralize } from "../../feature-admin/format.js";
 import type { JobState } from "../../row/types.js";
+import { isUnstored } from "../story/story.js";
 import type { JobForRequeue, RelatedJobs, StepForRequeue } from "./families.js";
 import { type AbandonedChild, getStepNames, type RequeueRisk } from "./rule.js";
 import type { RequeueChanges } from "./sql.js";
@@ -91,31 +92,35 @@ export function describeAvailableSteps(job: JobForRequeue): string {
 const MAX_LISTED_STEPS = 100;
 const MAX_LISTED_ITEMS = 10;
 
-/**
- * Names the steps that `changes` deletes or restarts. A step that threw may not be stored, so its
- * name is taken from the job's error.
- */
+const UNNAMED_STEP_WARNING =
+  "A run was interrupted, possibly in a step whose name is unknown. That step also gets a new key.";
+
+/** Names the steps that `changes` deletes or restarts, and those that ran and left no row. */
 export function describeRerunSteps(
-  { id, steps, error }: JobForRequeue,
+  job: JobForRequeue,
   changes: RequeueChanges,
   from: string | undefined,
 ): readonly string[] {
-  const fromStart = changes.jobs.some((job) => job.id === id && job.action === "from_start");
-  const changed = steps.filter((step) => fromStart || changes.steps.has(step.id));
-  const isStored = steps.some(({ kind, name }) => kind === "step" && name === error?.step);
-  const threw = isStored ? undefined : error?.step;
-  const names = new Set([from ?? [], changed.map(({ name }) => name), threw ?? []].flat());
-  if (names.size === 0) return [];
-  const keys = fromStart || from !== undefined ? " with new step keys" : "";
-  const children = changed
+  const { id, steps, story } = job;
+  if (story === undefined) return [];
+  const fromStart = changes.jobs.some((each) => each.id === id && each.action === "from_start");
+  const changed = steps.filter((step) => changes.steps.has(step.id));
+  const rerun = new Set([
+    from,
+    ...[...changed, ...story.entries.filter(isUnstored)].map(({ name }) => name),
+  ]);
+  const names = getStepNames(job).filter((name) => fromStart || rerun.has(name));
+  const hasNewKeys = fromStart || from !== undefined;
+  const children = steps
     .filter((step) => fromStart || changes.steps.get(step.id) === "delete")
     .reduce((sum, step) => sum + (step.children?.count ?? 0), 0);
   return [
-    `These steps will run again${keys}: ${formatQuotedList([...names], MAX_LISTED_STEPS)}.`,
-    ...(children > 0
-      ? [`They will again enqueue the ${pluralize(children, "child job")} that they had.`]
-      : []),
-  ];
+    names.length > 0 &&
+      `If the function reaches them, these steps run again${hasNewKeys ? " with new step keys" : ""}: ${formatQuotedList(names, MAX_LISTED_STEPS)}.`,
+    children > 0 &&
+      `They will again enqueue the ${pluralize(children, "child job")} that they had.`,
+    hasNewKeys && story.mayLackStep && UNNAMED_STEP_WARNING,
+  ].filter((sentence) => sentence !== false);
 }
 
 /** Says what a correction means for the job's unfinished waits, and for its parents. */

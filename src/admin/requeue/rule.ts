@@ -6,6 +6,7 @@
  * The "root" is the job that the caller asked to requeue. The "members" are the root and the
  * descendants that the requeue affects.
  */
+import { listStepNames } from "../story/story.js";
 import {
   isFailedOrCancelled,
   type JobForRequeue,
@@ -121,10 +122,11 @@ function isAccepted(risk: RequeueRisk, options: ResolvedRequeueOptions): boolean
   return options.evenIfHandled;
 }
 
-/** The valid values of `from`: the job's stored steps, and the steps named in its last error. */
-export const getStepNames = ({ steps, error }: JobForRequeue): readonly string[] => [
-  ...new Set([...steps.map(({ name }) => name), error?.afterStep ?? [], error?.step ?? []].flat()),
-];
+/** The valid values of `from`: the steps of the job's story, and those that the rule has read. */
+export function getStepNames({ story, steps, error }: JobForRequeue): readonly string[] {
+  const read = [steps.map(({ name }) => name), error?.afterStep ?? [], error?.step ?? []].flat();
+  return [...new Set([...(story ? listStepNames(story) : []), ...read])];
+}
 
 const getJobs = (families: RelatedJobs, ids: Iterable<number>): readonly JobForRequeue[] =>
   [...ids].flatMap((id) => families.get(id) ?? []);

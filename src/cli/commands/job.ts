@@ -1,15 +1,22 @@
 /** The `job` command, which shows one job's details, steps, errors and logs. */
 
 import { toJobReason } from "../../admin/explain/explain-job.js";
-import type { StoredChildren, StoredLogLine, StoredOutput, StoredStep } from "../../admin/index.js";
+import type { StoredChildren, StoredLogLine, StoredOutput } from "../../admin/index.js";
 import { escapeJsonLine, toSanitizedJson } from "../../admin/json-text.js";
+import { isStepEntry } from "../../admin/story/story.js";
 import { flattenCauses } from "../../errors.js";
 import { formatTime, pluralize } from "../../feature-admin/format.js";
 import { describeJournalEntry } from "../../features/journal/admin.js";
-import { formatStepError, formatStepState } from "../../features/steps/admin.js";
+import { formatStepError } from "../../features/steps/admin.js";
 import { getJobFields, type JobField } from "../../operator/job/job-fields.js";
 import { formatJobOutput } from "../../operator/job/job-output.js";
 import { type JobReport, readJobReport } from "../../operator/job/job-report.js";
+import {
+  barsEndMs,
+  buildTimelineRows,
+  listCaughtErrors,
+  type TimelineRow,
+} from "../../operator/job/timeline.js";
 import { describeRemovedId, describeRemovedJob } from "../../operator/search/find-jobs.js";
 import { formatPreciseDuration } from "../../operator/text/format.js";
 import { hidePayloads, type Shown } from "../../operator/text/hidden-data.js";
@@ -101,7 +108,7 @@ function buildCommandResult(report: CommandReport, showPayload: boolean): Comman
     },
     text: (output) =>
       [
-        formatJob(output, { ...report, steps }, contents),
+        formatJob(output, report, contents, showPayload),
         ...formatLog(output, log),
         ...formatOutputSection(output, jobOutput, chunks !== undefined),
       ].join("\n"),
@@ -110,8 +117,13 @@ function buildCommandResult(report: CommandReport, showPayload: boolean): Comman
 
 const LABEL_WIDTH = 15;
 
-function formatJob(output: Terminal, report: CommandReport, contents: object): string {
-  const { job: details, reasons, steps, parent, now } = report;
+function formatJob(
+  output: Terminal,
+  report: CommandReport,
+  contents: object,
+  showPayload: boolean,
+): string {
+  const { job: details, reasons, parent, now } = report;
   const fields = [
     ...getJobFields(details, parent, now),
     ...Object.entries(contents).map(
@@ -128,7 +140,7 @@ function formatJob(output: Terminal, report: CommandReport, contents: object): s
     output.applyStyle("bold", toPrintable(`Job ${details.id}, ${details.name}: ${details.status}`)),
     ...reasonLines,
     lines.join(""),
-    ...formatSteps(output, steps, now),
+    ...formatSteps(output, report, showPayload),
     ...formatErrors(output, details.errors, now),
   ].join("\n");
 }
@@ -210,28 +222,39 @@ const formatOmittedNotice = (count: number): readonly string[] =>
     ? [`${count - MAX_SHOWN_ENTRIES} earlier entries omitted (use --json to show all)`]
     : [];
 
-/** Formats a job's steps as a table, in completion order. */
-function formatSteps(output: Terminal, steps: readonly StoredStep[], now: Date): readonly string[] {
-  if (steps.length === 0) return [];
-  const rows = formatTable(output, steps.slice(-MAX_SHOWN_ENTRIES), [
+/** Formats the timeline as a table. Without steps, the list of errors already tells it all. */
+function formatSteps(
+  output: Terminal,
+  { job: details, story, now }: CommandReport,
+  showPayload: boolean,
+): readonly string[] {
+  if (!story.entries.some(isStepEntry)) return [];
+  const rows = buildTimelineRows(details, story, now);
+  const table = formatTable(output, rows.slice(-MAX_SHOWN_ENTRIES), [
     { header: "step", value: ({ name }) => name, mayShrink: true },
     { header: "kind", value: ({ kind }) => kind },
-    { header: "state", value: formatStepState },
-    { header: "time", value: (step) => formatStepTime(step, now) },
-    { header: "", value: formatStepDetail, mayShrink: true },
+    { header: "state", value: ({ state }) => state },
+    { header: "time", value: (row) => formatRowTime(row, now) },
+    { header: "", value: (row) => formatRowDetail(row, showPayload), mayShrink: true },
   ]);
-  return ["", output.applyStyle("bold", "Steps"), ...formatOmittedNotice(steps.length), rows];
+  return ["", output.applyStyle("bold", "Steps"), ...formatOmittedNotice(rows.length), table];
 }
 
-function formatStepTime({ endedAt, dueAt, startedAt }: StoredStep, now: Date): string {
-  if (endedAt !== null) return formatTime(endedAt, now);
-  return dueAt === null ? `since ${formatTime(startedAt, now)}` : `until ${formatTime(dueAt, now)}`;
+function formatRowTime({ steps, bars }: TimelineRow, now: Date): string {
+  const wait = steps.find(({ endedAt }) => endedAt === null);
+  if (wait === undefined)
+    return bars.length === 0 ? "" : formatTime(new Date(barsEndMs(bars)), now);
+  return wait.dueAt
+    ? `until ${formatTime(wait.dueAt, now)}`
+    : `since ${formatTime(wait.startedAt, now)}`;
 }
 
-function formatStepDetail({ children, error, ...step }: StoredStep): string {
-  if (error !== undefined) return formatStepError(error);
-  if (children !== null) return formatChildren(children);
-  return "value" in step ? toSanitizedJson(step.value, 0) : "";
+function formatRowDetail(row: TimelineRow, showPayload: boolean): string {
+  const step = row.steps.at(-1);
+  if (step === undefined || step.error !== undefined)
+    return [...row.errors.map(formatStepError), ...listCaughtErrors(row)].at(-1) ?? "";
+  if (step.children !== null) return formatChildren(step.children);
+  return "value" in hidePayloads(step, showPayload) ? toSanitizedJson(step.value, 0) : "";
 }
 
 function formatChildren({ name, count, open, first }: StoredChildren): string {

@@ -1,9 +1,12 @@
 /** The confirmation of a requeue, and the "Requeue anyway" form for the jobs that it skipped. */
 
 import type { JobResult } from "../../admin/index.js";
-import { MAY_BE_OUTDATED_NOTE } from "../../admin/requeue/requeue.js";
 import type { ChangePlan } from "../../operator/bulk/plan.js";
-import { previewRequeue, type RequeuePreview } from "../../operator/bulk/requeue-preview.js";
+import {
+  mayRequeue,
+  previewRequeue,
+  type RequeuePreview,
+} from "../../operator/bulk/requeue-preview.js";
 import type { Page, PageRequest, Paths } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, hiddenInput } from "../ui/widgets.js";
@@ -11,6 +14,16 @@ import { backLink, confirmationPage, formPage, hiddenInputs } from "./form-pages
 
 /** Makes a form ask before it repeats steps. A script omits it, and acts at once. */
 export const ASK_FIELD: Markup = hiddenInput("ask", "1");
+
+/** A browser rewrites the line breaks in a field, so a step's name is sent encoded. */
+export const encodeFromStep = (from: string): string => String(new URLSearchParams({ from }));
+
+/** Reads the field `steps`. A script may send the plain name after "from:" instead. */
+export function parseFromStep(form: URLSearchParams): string | undefined {
+  const steps = form.get("steps") ?? "";
+  if (steps.startsWith("from:")) return steps.slice("from:".length);
+  return new URLSearchParams(steps).get("from") ?? undefined;
+}
 
 /** Shows what a requeue would do, with the choice that overrides `keys_taken`. */
 export function renderRequeuePreview(
@@ -35,16 +48,15 @@ export async function confirmRequeue(
   const { answers } = preview;
   const fields = [...form].filter(([name]) => name !== "reuseResults");
   const body = html`<p>${renderRequeuePreview(preview, form)}</p>`;
-  if (answers.length === 0 || answers.includes("requeued"))
-    return confirmationPage(request, fields, "requeue", body);
+  if (mayRequeue(answers)) return confirmationPage(request, fields, "requeue", body);
   const submit = answers.includes("keys_taken") && html`<button>Continue</button>`;
   const refusal = html`<form method="post">${hiddenInputs(fields)}${body}${submit} ${backLink(request)}</form>`;
   return formPage(409, "Not requeued", refusal);
 }
 
 /** The code of a result's message. `unknown` has two causes, and so two messages. */
-export function toResultCode({ answer, despite, note }: JobResult<string>): string {
-  if (note === MAY_BE_OUTDATED_NOTE) return "may_be_outdated";
+export function toResultCode({ answer, despite, mayBeOutdated }: JobResult<string>): string {
+  if (mayBeOutdated) return "may_be_outdated";
   return despite === undefined ? answer : `despite_${despite}`;
 }
 
@@ -56,13 +68,19 @@ const OVERRIDABLE_REASONS: readonly string[] = ["handled", "gave_up", "unknown"]
  */
 const MAX_JOB_IDS_IN_URL = 200;
 const MAX_JOB_LINKS = 10;
+const IDS_PREFIX = ".ids-";
 
 /** Encodes the ids of jobs that a requeue skipped, so the next page can offer "Requeue anyway". */
 export function encodeSkippedIds(results: readonly JobResult<string>[]): string {
   const ids = results
     .filter(({ answer }) => OVERRIDABLE_REASONS.includes(answer))
     .map(({ id }) => id);
-  return ids.length === 0 ? "" : `.ids-${ids.slice(0, MAX_JOB_IDS_IN_URL).join("_")}`;
+  return ids.length === 0 ? "" : IDS_PREFIX + ids.slice(0, MAX_JOB_IDS_IN_URL).join("_");
+}
+
+function decodeSkippedIds(results: string | null): readonly number[] {
+  const ids = results?.split(IDS_PREFIX)[1]?.split("_", MAX_JOB_IDS_IN_URL).map(Number) ?? [];
+  return ids.every((id) => Number.isSafeInteger(id) && id > 0) ? ids : [];
 }
 
 /**
@@ -70,11 +88,11 @@ export function encodeSkippedIds(results: readonly JobResult<string>[]): string 
  * ids, because a filter would also match jobs that have failed since.
  */
 export function forceRequeueForm(paths: Paths, results: string | null): HtmlValue {
-  const ids = /\.ids-(\d+(?:_\d+)*)$/.exec(results ?? "")?.[1]?.split("_", MAX_JOB_IDS_IN_URL);
-  if (ids === undefined) return undefined;
+  const ids = decodeSkippedIds(results);
+  if (ids.length === 0) return undefined;
   const links = ids
     .slice(0, MAX_JOB_LINKS)
-    .map((id) => html` <a href="${paths.to({ page: "job", id: Number(id) })}">#${id}</a>`);
+    .map((id) => html` <a href="${paths.to({ page: "job", id })}">#${id}</a>`);
   const more = ids.length > MAX_JOB_LINKS && ` and ${ids.length - MAX_JOB_LINKS} more`;
   const limit = ids.length === MAX_JOB_IDS_IN_URL && ` (at most ${MAX_JOB_IDS_IN_URL} at a time)`;
   return html`<form method="post">${hiddenInput("shown", ids.join(","))}<p>${button("requeue-force:shown", "Requeue anyway")}${links}${more}${limit}</p></form>`;

@@ -27,7 +27,7 @@ import {
   previewPage,
   startsOtherWork,
 } from "./bulk-preview.js";
-import { confirmRequeue, encodeSkippedIds, toResultCode } from "./requeue-forms.js";
+import { confirmRequeue, encodeSkippedIds, parseFromStep, toResultCode } from "./requeue-forms.js";
 
 /** The scope of "cancel:all" is "all". Without one, the form names its jobs one by one. */
 export function parseAction(
@@ -57,7 +57,7 @@ export function toJobChange(form: URLSearchParams, route: Route): JobChange | un
     ["requeue", requeue({})],
     ["requeue-force", requeue({ force: true })],
     ["requeue-from-start", requeue({ fromStart: true })],
-    ["requeue-from", requeue({ from: form.get("step") ?? "" })],
+    ["requeue-from", requeue({ from: form.get("step") ?? parseFromStep(form) ?? "" })],
   ]).get(parseAction(form)[0]);
 }
 

@@ -8,6 +8,7 @@
 import type { StoredJob } from "../../admin/index.js";
 import { protectNumbers, toSanitizedJson } from "../../admin/json-text.js";
 import { describeParentOfCorrected } from "../../admin/requeue/report.js";
+import { listStepNames } from "../../admin/story/story.js";
 import { currentJobName } from "../../define/earlier-names.js";
 import type { Schema } from "../../define/schema.js";
 import { usageError } from "../../errors.js";
@@ -17,7 +18,12 @@ import { previewRequeue } from "../../operator/bulk/requeue-preview.js";
 import { type JobToEdit, readJobToEdit } from "../../operator/job/job-run.js";
 import { encodeFacts, getJobFacts } from "../../operator/seen/facts.js";
 import { ALL_RESULT_MESSAGES } from "../../operator/text/result-messages.js";
-import { ASK_FIELD, renderRequeuePreview } from "../actions/requeue-forms.js";
+import {
+  ASK_FIELD,
+  encodeFromStep,
+  parseFromStep,
+  renderRequeuePreview,
+} from "../actions/requeue-forms.js";
 import { unlessChanged } from "../actions/seen.js";
 import { hashText } from "../actions/submit-once.js";
 import { mayUse, type PageRequest, parseJobId } from "../request.js";
@@ -104,7 +110,7 @@ async function requeue(
   texts: URLSearchParams,
 ): Promise<string | Rejection> {
   const steps = texts.get("steps") ?? "";
-  const from = steps.startsWith(FROM_PREFIX) ? steps.slice(FROM_PREFIX.length) : undefined;
+  const from = parseFromStep(texts);
   const repeats = from !== undefined || steps === "discard";
   const reuseResults = repeats && texts.has("reuseResults");
   const choice = { from, fromStart: steps === "discard", keepSteps: steps === "keep" };
@@ -145,29 +151,27 @@ async function save(
 
 /** A function can have a thousand steps. The form offers the latest. */
 const MAX_STEP_CHOICES = 100;
-const FROM_PREFIX = "from:";
 
 /** The names travel in the form, so that it can be shown again without a query. */
-function storeStepNames(
-  { job: { status, errors }, steps }: JobToEdit,
-  texts: URLSearchParams,
-): void {
-  const thrown = status === "failed" ? errors.at(-1)?.step : undefined;
-  const names = new Set(steps.map(({ name }) => name).concat(thrown ?? []));
+function storeStepNames({ story }: JobToEdit, texts: URLSearchParams): void {
   texts.set("hasSteps", "1");
-  texts.delete("stepName");
-  for (const name of [...names].slice(-MAX_STEP_CHOICES)) texts.append("stepName", name);
+  texts.delete("fromStep");
+  for (const name of [...new Set(listStepNames(story))].slice(-MAX_STEP_CHOICES))
+    texts.append("fromStep", encodeFromStep(name));
 }
 
 function stepsChoice(texts: URLSearchParams): HtmlValue {
   const choice = (value: string, text: HtmlValue): HtmlValue =>
     html`<label><input type="radio" name="steps" value="${value}" required${value === texts.get("steps") && html` checked`}> ${text}</label>`;
-  const fromStep = (name: string): HtmlValue => [
-    choice(FROM_PREFIX + name, html`Run again from this step: <b>${name}</b>`),
-    html`<input type="hidden" name="stepName" value="${name}">`,
+  const fromStep = (steps: string): HtmlValue => [
+    choice(
+      steps,
+      html`Run again from this step: <b>${parseFromStep(new URLSearchParams({ steps }))}</b>`,
+    ),
+    hiddenInput("fromStep", steps),
   ];
   return html`<fieldset><legend>Steps</legend>${choice("keep", "Keep the completed steps, whose results came from the old payload")}\
-${texts.getAll("stepName").map(fromStep)}${choice("discard", "Run every step again")}
+${texts.getAll("fromStep").map(fromStep)}${choice("discard", "Run every step again")}
 <p class="none">A step that runs again repeats its side effects. Unfinished waits and child jobs begin again.</p></fieldset>`;
 }
 

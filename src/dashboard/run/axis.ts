@@ -3,14 +3,7 @@
  * into axis breaks. Otherwise a 20 ms step would be invisible next to a one-day sleep.
  */
 import { TIME_UNITS } from "../../base/time-units.js";
-
-/** A time interval, in epoch milliseconds. */
-export interface TimeSpan {
-  readonly from: number;
-  readonly to: number;
-  /** True if user code was running. The axis draws such intervals to scale, however long. */
-  readonly isBusy: boolean;
-}
+import type { TimeSpan } from "../../operator/job/timeline.js";
 
 interface Tick {
   readonly left: number;

@@ -3,16 +3,22 @@
 import type { Explanation } from "../../admin/explain/explain-job.js";
 import type { StoredJobDetails, StoredOutput, StoredStep } from "../../admin/index.js";
 import { toSanitizedJson } from "../../admin/json-text.js";
+import { isStepEntry } from "../../admin/story/story.js";
 import { formatUtc } from "../../feature-admin/format.js";
 import { getJobTenants } from "../../feature-admin/job-tenants.js";
 import { getJobFields, type JobField } from "../../operator/job/job-fields.js";
 import { formatJobOutput, parseModelToken } from "../../operator/job/job-output.js";
-import { readJobReport } from "../../operator/job/job-report.js";
+import { type JobReport, readJobReport } from "../../operator/job/job-report.js";
 import { readStepDetails } from "../../operator/job/job-run.js";
+import {
+  buildTimelineRows,
+  MAX_STORED_ERRORS,
+  type TimelineRow,
+} from "../../operator/job/timeline.js";
 import { encodeFacts, getJobFacts } from "../../operator/seen/facts.js";
 import { hidePayloads } from "../../operator/text/hidden-data.js";
 import type { JobState } from "../../row/types.js";
-import { ASK_FIELD } from "../actions/requeue-forms.js";
+import { ASK_FIELD, encodeFromStep } from "../actions/requeue-forms.js";
 import { rescheduleForm } from "../actions/reschedule-form.js";
 import { pauseForm, seenInput } from "../actions/seen.js";
 import { editPayloadHint, editPayloadLink } from "../forms/edit-payload-form.js";
@@ -31,8 +37,8 @@ import {
   renderSentence,
   renderTextSegment,
 } from "../ui/widgets.js";
+import { collapseRows } from "./collapse-rows.js";
 import { logList, textBlock } from "./row-details.js";
-import { buildTimelineRows, collapseRows, MAX_STORED_ERRORS, type TimelineRow } from "./rows.js";
 import { renderWaterfall, type WaterfallData } from "./waterfall.js";
 
 /** The page does not load a step's return value if it is larger than this. */
@@ -44,9 +50,9 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
   const { now } = request;
   const report = await readJobReport(request, id, 0);
   if (report === undefined) return missingJobPage(request, id);
-  const { job, steps, parent, reasons } = report;
+  const { job, steps, story, parent, reasons } = report;
   const { name, status } = job;
-  const timeline = await loadTimeline(request, id, buildTimelineRows(job, steps, now));
+  const timeline = await loadTimeline(request, id, buildTimelineRows(job, story, now));
   const output = await loadOutput(request, job);
   const mayRerun = request.mayAct && !hasReason(reasons, "replaced");
   const renderAction = (row: TimelineRow): HtmlValue => mayRerun && rerunFromStepForm(job, row);
@@ -68,7 +74,7 @@ export async function jobPage(request: PageRequest, id: number): Promise<Page> {
 <h1>${name} <small>#${id}</small> ${badge(status)}</h1>
 ${reasons.filter((each) => !isRedundantReason(job, each)).map(({ text }) => html`<p class="remark">${renderSentence(request, text)}</p>`)}
 ${editPayloadHint(request, job, isStarted, parent?.id)}${sendLinks(request, job, steps)}${enqueueAgainLink(request, job)}
-${request.mayAct && actionButtons(job, steps, reasons, editLink)}${optInForm(request, job, isStarted)}${pause}</div>
+${request.mayAct && actionButtons(report, editLink)}${optInForm(request, job, isStarted)}${pause}</div>
 <dl class="facts chief">${fieldList(request, fields.filter(isHeaderField))}</dl>
 ${renderWaterfall(request, { job, ...timeline, lines: output.log, renderAction })}
 ${mayHaveDroppedErrors(job) && html`<p class="none">Only the last 10 failed attempts are kept.</p>`}
@@ -195,12 +201,7 @@ function runNowButton(
 }
 
 /** Renders the action buttons, omitting those that would have no effect. */
-function actionButtons(
-  job: StoredJobDetails,
-  steps: readonly StoredStep[],
-  reasons: readonly Explanation[],
-  editLink: HtmlValue,
-): HtmlValue {
+function actionButtons({ job, steps, story, reasons }: JobReport, editLink: HtmlValue): HtmlValue {
   const { status, waitsFor } = job;
   const holdsKey = hasReason(reasons, "holds_key");
   const sleeps = steps.some(({ kind, endedAt }) => kind === "sleep" && endedAt === null);
@@ -219,7 +220,8 @@ function actionButtons(
   const buttons = actions.map(([action, text]) =>
     action === "run-now" ? runNowButton(waitsFor, steps) : button(action, text),
   );
-  const canRestart = steps.length > 0 && mayBeRequeued(status) && !hasReason(reasons, "replaced");
+  const canRestart =
+    story.entries.some(isStepEntry) && mayBeRequeued(status) && !hasReason(reasons, "replaced");
   const restartForm =
     canRestart &&
     jobActionForm(job, [ASK_FIELD, button("requeue-from-start", "Requeue from start…")]);
@@ -243,20 +245,14 @@ function optInForm(request: PageRequest, job: StoredJobDetails, isStarted: boole
 const jobActionForm = (job: StoredJobDetails, fields: HtmlValue, seen = getJobFacts(job)): Markup =>
   html`<form method="post" class="actions">${hiddenInput("job", `${job.id}`)}${seenInput(seen)}${fields}</form>`;
 
-/**
- * Renders the "Run again from this step" form for a failed or cancelled job. The step must be
- * stored, or named in the job's last error.
- */
-function rerunFromStepForm(job: StoredJobDetails, { kind, name, steps }: TimelineRow): HtmlValue {
-  const { status, errors } = job;
-  const isKnown = steps.length > 0 || (kind === "step" && errors.at(-1)?.step === name);
-  if (!isKnown || !mayBeRequeued(status)) return undefined;
+function rerunFromStepForm(job: StoredJobDetails, row: TimelineRow): HtmlValue {
+  if (!isStepEntry(row) || !mayBeRequeued(job.status)) return undefined;
   const submit = button(
     "requeue-from",
     "Run again from this step…",
-    `Run again from this step: ${name}`,
+    `Run again from this step: ${row.name}`,
   );
-  return jobActionForm(job, [ASK_FIELD, hiddenInput("step", name), submit]);
+  return jobActionForm(job, [ASK_FIELD, hiddenInput("steps", encodeFromStep(row.name)), submit]);
 }
 
 /** True if some failed attempts may be missing from the stored error history. */

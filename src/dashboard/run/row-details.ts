@@ -10,12 +10,12 @@ import { toSanitizedJson } from "../../admin/json-text.js";
 import { flattenCauses } from "../../errors.js";
 import { formatUtc } from "../../feature-admin/format.js";
 import { formatStepError } from "../../features/steps/admin.js";
+import { barsStartMs, listCaughtErrors, type TimelineRow } from "../../operator/job/timeline.js";
 import { formatPreciseDuration } from "../../operator/text/format.js";
 import { hidePayloads } from "../../operator/text/hidden-data.js";
 import type { PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { absoluteTime, formatCount } from "../ui/widgets.js";
-import { barsStartMs, type TimelineRow } from "./rows.js";
 import { errorIdentity, omitLibraryFrames, renderStack } from "./stack.js";
 
 /** Step values are truncated to this length. The CLI shows them in full. */
@@ -83,10 +83,10 @@ const MAX_ERRORS_SHOWN = 10;
 
 /** Lists the errors that a step's own retries or the handler caught, each once, latest first. */
 function renderStepErrors(row: TimelineRow, tries: StepDetails["failedTries"]): HtmlValue {
-  const caught = row.steps.flatMap(({ error }) => error ?? []).slice(-MAX_ERRORS_SHOWN);
+  const caught = listCaughtErrors(row).slice(-MAX_ERRORS_SHOWN);
   const occurrences: readonly (readonly [error: string, note?: string])[] =
     tries.length === 0
-      ? caught.map((error) => [formatStepError(error)])
+      ? caught.map((error) => [error])
       : tries.map(({ attempt, startedAt, endedAt, error }) => [
           error,
           `attempt ${attempt}, ${formatPreciseDuration(Number(endedAt) - Number(startedAt))}`,

@@ -5,24 +5,23 @@ import type {
   StoredJobDetails,
   StoredLogLine,
 } from "../../admin/index.js";
+import {
+  type Bar,
+  barsEndMs,
+  barsStartMs,
+  createBar,
+  latestAttemptSpan,
+  MAX_STORED_ERRORS,
+  type StatusStyle,
+  type TimelineRow,
+} from "../../operator/job/timeline.js";
 import { formatPreciseDuration } from "../../operator/text/format.js";
 import type { PageRequest } from "../request.js";
 import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { formatCount } from "../ui/widgets.js";
 import { type Axis, createAxis } from "./axis.js";
+import type { CollapsedRows, TimelineEntry } from "./collapse-rows.js";
 import { renderRowDetails } from "./row-details.js";
-import {
-  type Bar,
-  barsEndMs,
-  barsStartMs,
-  type CollapsedRows,
-  createBar,
-  latestAttemptSpan,
-  MAX_STORED_ERRORS,
-  type StatusStyle,
-  type TimelineEntry,
-  type TimelineRow,
-} from "./rows.js";
 
 export interface WaterfallData {
   readonly job: StoredJobDetails;
@@ -57,7 +56,11 @@ export function renderWaterfall(request: PageRequest, run: WaterfallData): Marku
   const lines = [
     jobLifetimeLine(job, request.now),
     ...entries.map((row) =>
-      "rows" in row ? collapsedRowsSummary(row) : rowToLine(request, run, row),
+      "rows" in row
+        ? collapsedRowsSummary(row)
+        : row.kind === "requeue"
+          ? requeueLine(row)
+          : rowToLine(request, run, row),
     ),
   ];
   // The axis compresses long intervals that no busy span covers. A span for the whole latest
@@ -92,6 +95,12 @@ function collapsedRowsSummary({ rows, first }: CollapsedRows): WaterfallLine {
   return { bars, draw };
 }
 
+const requeueLine = ({ id, name }: TimelineRow): WaterfallLine => ({
+  bars: [],
+  draw: (axis) =>
+    html`<li class="line is-waiting" id="${id}">${renderLineCells(axis, html`<span>${name}</span>`, [])}</li>`,
+});
+
 function rowToLine(request: PageRequest, run: WaterfallData, row: TimelineRow): WaterfallLine {
   const { id, kind, name, tone } = row;
   const details = run.details.find((each) => each.kind === kind && each.name === name);
@@ -121,12 +130,14 @@ const isExpandedByDefault = ({ kind, tone }: TimelineRow): boolean =>
 /** A row's status label, including the progress of its child jobs or its attempt number. */
 function rowStatusLabel(
   job: StoredJobDetails,
-  { kind, state, tone, errors }: TimelineRow,
+  { kind, state, tone, errors, tries }: TimelineRow,
   details: StepDetails | undefined,
 ): string {
   const { counts, failedTries } = details ?? { counts: {}, failedTries: [] };
   if (kind === "jobs" && tone !== "over") return childProgressText(counts);
-  const failures = failedTries.at(-1)?.attempt ?? errors.length;
+  const failures =
+    failedTries.at(-1)?.attempt ??
+    errors.length + Math.max(0, tries.length - Number(tone === "running"));
   if (failures === 0 || !["done", "running"].includes(tone)) return state;
   const isKnown = failedTries.length > 0 || job.errors.length < MAX_STORED_ERRORS;
   return `${state}, attempt ${failures + 1}${isKnown ? "" : " or later"}`;

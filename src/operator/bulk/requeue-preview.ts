@@ -4,6 +4,7 @@ import { changeJobs, type JobResult } from "../../admin/change/change-jobs.js";
 import { readRelatedJobs } from "../../admin/requeue/families.js";
 import { discardsSteps, resolveRequeueOptions } from "../../admin/requeue/options.js";
 import { formatJobLabel, formatQuotedList } from "../../admin/requeue/report.js";
+import { MAX_DESCRIBED_JOBS } from "../../admin/requeue/requeue.js";
 import {
   decideRequeue,
   getFailureHookNames,
@@ -23,9 +24,6 @@ export interface RequeuePreview {
   readonly answers: readonly string[];
   readonly lines: readonly string[];
 }
-
-/** More jobs than this are not described one by one. */
-const MAX_DESCRIBED_JOBS = 10;
 
 /**
  * Names each job, and what a dry run of the plan would do to it. Returns undefined if the plan is
@@ -57,10 +55,14 @@ export async function previewRequeue(
     lines.push(...describeJob(job, tenants.get(result.id)), ...describeResult(result));
   }
   const answers = results.map(({ answer }) => answer);
-  if (discardsSteps(options) && answers.includes("requeued"))
+  if (discardsSteps(options) && mayRequeue(answers))
     lines.push("Side effects such as payments or emails may happen twice.");
   return { answers, lines: lines.concat(warnings) };
 }
+
+/** There are no answers if the jobs were too many to describe. */
+export const mayRequeue = (answers: readonly string[]): boolean =>
+  answers.length === 0 || answers.includes("requeued");
 
 function describeJob(job: StoredJob | undefined, tenant?: string | null): readonly string[] {
   if (job === undefined) return [];

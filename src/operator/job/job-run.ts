@@ -6,6 +6,8 @@
 import { getJob } from "../../admin/jobs/stored-job-sql.js";
 import { protectNumbers } from "../../admin/json-text.js";
 import { type JobToCorrect, readJobToCorrect } from "../../admin/requeue/correction.js";
+import { completeStory } from "../../admin/story/sql.js";
+import type { Story } from "../../admin/story/story.js";
 import { MAX_INT32 } from "../../base/options.js";
 import type { Executor } from "../../db/executor.js";
 import { toExecutor } from "../../feature-admin/arguments.js";
@@ -22,6 +24,7 @@ type Database = Pick<AdminScope, "db" | "tables">;
 
 export interface JobRun extends StoredSteps {
   readonly job: StoredJobDetails;
+  readonly story: Story;
 }
 
 const APP_DATA = ["payload", "context", "result", "wrappedValue"];
@@ -43,9 +46,18 @@ export async function readJobRun(
   maxValueBytes = MAX_INT32,
 ): Promise<JobRun | undefined> {
   const job = await getJob(protecting(scope, "job"), scope.tables, id);
-  if (!job?.hasSteps) return job && { job, ...NO_STEPS };
+  if (job === undefined) return undefined;
   const options = { onlyOpen: false, maxValueBytes };
-  return { job, ...(await listSteps(protecting(scope, "found"), scope.tables, id, options)) };
+  const stored = job.hasSteps
+    ? await listSteps(protecting(scope, "found"), scope.tables, id, options)
+    : NO_STEPS;
+  const story = await completeStory(
+    toExecutor("getJob", scope.db),
+    scope.tables,
+    job,
+    stored.steps,
+  );
+  return { job, ...stored, story };
 }
 
 export const readStepDetails = (

@@ -52,7 +52,7 @@ test("requeue --from prints the steps that will rerun, or all of the job's steps
   const { code, output } = await requeue(trip, "--from", "flight");
   expect(code).toBe(0);
   expect(output).toContain(
-    'These steps will run again with new step keys: "flight", "cancel hotel".',
+    'If the function reaches them, these steps run again with new step keys: "flight", "cancel hotel".',
   );
   expect(output).toContain("Those steps may have undone or replaced earlier work.");
 });
