@@ -288,7 +288,7 @@ export type SendClaim = (request: ClaimRequest) => ClaimResponse;
 
 /**
  * Creates the function that sends claims, piggybacking pending outcomes on them. Statement count
- * dominates the cost: about 130 µs of server time per statement, against 7 µs per job (ADR 0011).
+ * dominates the cost: a statement costs the server as much as many jobs do (ADR 0011).
  *
  * If the server rejects the combined statement, the claim and the outcomes are resent separately,
  * so that they fail independently.
