@@ -128,7 +128,7 @@ function caseVariantsPattern(character: string): string {
 const MAX_PATTERNS = 8;
 
 /**
- * Regular expressions for PostgreSQL that all match the JSON of a job that mentions the values, and
+ * Regular expressions for PostgreSQL that all match the text of a job that mentions the values, and
  * of few others. Outside UTF-8, code points mean other characters, so only ASCII is compared.
  */
 export function candidatePatterns(
@@ -147,11 +147,13 @@ function toPattern(text: string, toClass: (character: string) => string): string
   const mayGoOn = text.endsWith("…") || DECIMAL.test(text) || LABEL.test(text);
   const patterns = listSpellings(trimZeros(text)).map((spelling) => {
     // The end of a long text is selective enough, and keeps the expression small.
-    const characters = Array.from(JSON.stringify(spelling).slice(1, -1)).slice(-100);
+    const characters = Array.from(spelling).slice(-100);
     const endsWord = /[\dA-Za-z]$/.test(spelling) && !mayGoOn;
-    const classes = characters.map((each) =>
-      each === " " ? String.raw`(?: |\\[nrt])+` : toClass(each),
-    );
+    const classes = characters.map((each) => {
+      if (each === " ") return String.raw`(?:\s|\\[nrt])+`;
+      // A payload has these as escapes, and the other values as they are.
+      return /["\\\p{Cc}]/u.test(each) ? ".{1,6}" : toClass(each);
+    });
     return classes.join("") + (endsWord ? "(?:[^0-9A-SU-Ya-z]|$)" : "");
   });
   return patterns.join("|");

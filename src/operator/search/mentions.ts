@@ -15,7 +15,7 @@ import { checkFilters } from "./filters.js";
 import type { Search } from "./grammar.js";
 import { candidatePatterns, createMatcher, type Mention } from "./mention-matcher.js";
 import { getJobs, MAX_SEARCH_BYTES } from "./search-jobs.js";
-import { SCAN_JOBS } from "./sql.js";
+import { SCAN_JOBS, SEARCHED_FIELDS } from "./sql.js";
 
 export interface MentionRequest extends Search {
   /** Set it only for someone who may see payloads, since a match reveals part of one. */
@@ -51,7 +51,12 @@ export async function findMentions(
   const executor = toExecutor("search", db);
   const sought = listSoughtValues(text);
   const valid = checkFilters(filters, definitions);
-  const values = { ...candidatePatterns(sought), ...valid, hasPayloads };
+  // The text that the server compares lacks the labels, as in `worker web-1`.
+  const labels = Object.keys(SEARCHED_FIELDS).join();
+  const required = sought.filter(
+    (each) => sought.length === 1 || !labels.includes(each.text.toLowerCase()),
+  );
+  const values = { ...candidatePatterns(required), ...valid, hasPayloads };
   const findMention = createMatcher(sought);
   const mentions = new Map<number, Mention>();
   let last: ScannedRow | undefined;

@@ -168,9 +168,21 @@ export const FILTER_JOBS = statementByShape<boolean>(
   "filter_jobs",
 );
 
-/** The values of a job that are searched besides its tags and its payload, each after its label. */
-const FIELDS_SQL = `'name', name, 'queue', queue, 'status', status, 'idempotency key', ${DISPLAY_IDEMPOTENCY_KEY_SQL},
-  'ordering key', ordering_key, 'limit key', ${displayLimitKeySql()}, 'worker', locked_by, 'error', last_error`;
+/** The values of a job that are searched besides its payload, by their labels. */
+export const SEARCHED_FIELDS = {
+  name: "name",
+  queue: "queue",
+  status: "status",
+  "idempotency key": DISPLAY_IDEMPOTENCY_KEY_SQL,
+  "ordering key": "ordering_key",
+  "limit key": displayLimitKeySql(),
+  worker: "locked_by",
+  error: "last_error",
+  tags: "tags",
+};
+const FIELDS_JSON_SQL = `json_strip_nulls(json_build_object(${Object.entries(SEARCHED_FIELDS)
+  .map(([label, value]) => `'${label}', ${value}`)
+  .join(", ")}))`;
 
 const SCAN = { rows: 10_000, bytes: 4_000_000 };
 
@@ -185,10 +197,10 @@ const SCAN = { rows: 10_000, bytes: 4_000_000 };
 const scanJobsSql = (filters: string): string => `
     with bodies as materialized (
       select id, created_at, row_number() over so_far as nth, sum(octet_length(body)) over so_far as bytes,
-        body ~ all((select case current_setting('server_encoding') when 'UTF8' then $utf8_patterns::text else $ascii_patterns::text end::text[])::text[]) as is_candidate
+        body is not null and body ~ all((select case current_setting('server_encoding') when 'UTF8' then $utf8_patterns::text else $ascii_patterns::text end::text[])::text[]) as is_candidate
       from (
         select id, created_at, case when ${filters}
-          then concat(to_json(concat_ws(' ', ${FIELDS_SQL}, 'tags')), tags, case when $hasPayloads::boolean then payload end) end as body
+          then concat_ws(' ', ${Object.values(SEARCHED_FIELDS).join(", ")}, case when $hasPayloads::boolean then payload end) end as body
         -- With a constant limit, a planner that expects few rows may read and sort all of them.
         from (select * from {jobs} where id < $before::bigint order by id desc limit (select ${SCAN.rows})) as scanned
         offset 0
@@ -199,7 +211,7 @@ const scanJobsSql = (filters: string): string => `
     stop as materialized (select nth from bodies where nth = ${SCAN.rows} or bytes >= ${SCAN.bytes} limit 1)
     select to_json(found)::text as found from (
       select id, date_part('epoch', created_at) * 1000::float8 as created_ms, nth in (select nth from stop) as is_last,
-        (select array[case when $hasPayloads::boolean then payload::text else '{}' end, json_strip_nulls(json_build_object(${FIELDS_SQL}, 'tags', tags))::text]
+        (select array[case when $hasPayloads::boolean then payload::text else '{}' end, ${FIELDS_JSON_SQL}::text]
           from {jobs} where is_candidate and id = searched.id) as candidate
       from (select * from bodies limit (select nth from stop)) as searched
       where is_candidate or nth = (select nth from stop)

@@ -58,6 +58,7 @@ test.each([
   ["Name mail", [MAIL]],
   ["Queue mails", [MAIL]],
   ["failed mail", [MAIL]],
+  ["status:failed key name", []],
   ...['"ORD-1060"', "'ORD-1060'", "“ORD-1060”", "`ORD-1060`", "key:ORD-1060"].map(
     (text): [string, number[]] => [text, [REPORT]],
   ),
