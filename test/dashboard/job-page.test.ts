@@ -49,7 +49,7 @@ async function failOrder(): Promise<number> {
 
 test.for([
   ["label", STEPS.slice(0, 4)],
-  ["pack", STEPS.slice(0, 4)],
+  ["pack", STEPS.slice(0, 3)],
   ["ship", STEPS],
   [undefined, STEPS],
 ] as const)("a rerun that fails in %s is shown in the handler's order", async ([broken, shown]) => {

@@ -1,6 +1,6 @@
 /** Reads the story of a job. Takes no locks. */
 import type { Executor } from "../../db/executor.js";
-import { statement } from "../../db/statements/statement.js";
+import { pgIntArray, readIntegers, statement } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
 import { listSteps, type StoredStep } from "../../features/steps/admin.js";
 import type { StoredJobDetails } from "../../row/read.js";
@@ -45,4 +45,25 @@ export async function readStory(
   const options = { onlyOpen: false, maxValueBytes: 0 };
   const steps = job?.hasSteps ? (await listSteps(executor, tables, id, options)).steps : [];
   return job && completeStory(executor, tables, job, steps);
+}
+
+const FIND_JOBS_WITH_TRY = statement(
+  "find_jobs_with_try",
+  `
+  select string_agg(id::text, ',') as ids from {jobs} where id = any($ids::text::bigint[]) and (
+    coalesce(jsonb_path_query_array(error_history, '$[*].step') || jsonb_path_query_array(error_history, '$[*].unfinishedSteps[*].name'), '[]')
+      || coalesce(jsonb_path_query_array(progress, '$.steps.named[*].name'), '[]')
+  ) ? $name::text`,
+);
+
+/** Finds the jobs whose story may have this step without a row, in one statement. */
+export async function findJobsWithTry(
+  executor: Executor,
+  tables: TableNames,
+  ids: readonly number[],
+  name: string,
+): Promise<readonly number[]> {
+  if (ids.length === 0) return [];
+  const [row] = await executor.run(FIND_JOBS_WITH_TRY(tables, { ids: pgIntArray(ids), name }));
+  return readIntegers(row?.["ids"]);
 }

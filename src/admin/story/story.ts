@@ -15,7 +15,7 @@ export interface UnstoredTry {
   readonly error?: string | undefined;
 }
 
-/** A step with all of its tries, an attempt whose error came from no step, or a requeue. */
+/** A step with all of its tries, an attempt whose error came from no current step, or a requeue. */
 export interface StoryEntry {
   readonly kind: StoredStep["kind"] | "attempt" | "requeue";
   readonly name: string;
@@ -78,19 +78,15 @@ export function buildStory(
   traces: Traces,
 ): Story {
   const { restartedAtMs = 0 } = traces;
-  const stepEntries = groupByStep(job, steps, traces);
+  // A step that has not run since the restart belongs to an earlier round, and may have succeeded.
+  const stepEntries = groupByStep(job, steps, traces).filter(
+    (entry) => entry.steps.length > 0 || getLatestStartMs(entry) > restartedAtMs,
+  );
+  const told = new Set(stepEntries.flatMap(({ errors }) => errors));
   const entries = [
     ...stepEntries,
-    ...job.errors.flatMap((error) => toAttemptEntries(job, error, traces)),
-  ]
-    .map((entry) => ({ entry, atMs: getPlaceMs(entry, restartedAtMs) }))
-    // Of the steps that have not run since the restart, the one that ran last is the next to run.
-    .toSorted((a, b) =>
-      Math.min(a.atMs, b.atMs) === Infinity
-        ? getLatestStartMs(b.entry) - getLatestStartMs(a.entry)
-        : a.atMs - b.atMs,
-    )
-    .map(({ entry }) => entry);
+    ...job.errors.flatMap((error) => toAttemptEntries(job, error, traces, told.has(error))),
+  ].toSorted((a, b) => getPlaceMs(a, restartedAtMs) - getPlaceMs(b, restartedAtMs));
   // A later run that began a step has come as far, so it has also begun the interrupted one.
   const begunMs = stepEntries.filter(({ kind }) => kind === "step").map(getLatestStartMs);
   return { entries, mayLackStep: getLastGapMs(job, traces) > Math.max(restartedAtMs, ...begunMs) };
@@ -162,6 +158,7 @@ function toAttemptEntries(
   job: StoredJobDetails,
   error: StoredError,
   { failedAt = [] }: Traces,
+  hasStepEntry: boolean,
 ): readonly StoryEntry[] {
   const { attempt, at, code, step } = error;
   const hasFailedJob =
@@ -170,11 +167,10 @@ function toAttemptEntries(
   const hasGoneOn =
     error !== job.errors.at(-1) ||
     (job.status !== "failed" && Number(job.startedAt ?? Infinity) > Date.parse(at));
+  const name = step === undefined ? `Attempt ${attempt}` : `Attempt ${attempt}, in ${step}`;
   const shared = { steps: [], errors: [error], tries: [] };
   return [
-    ...(step === undefined
-      ? [{ kind: "attempt", name: `Attempt ${attempt}`, ...shared } as const]
-      : []),
+    ...(hasStepEntry ? [] : [{ kind: "attempt", name, ...shared } as const]),
     ...(hasFailedJob && hasGoneOn
       ? [{ kind: "requeue", name: "Requeued", ...shared } as const]
       : []),
