@@ -186,6 +186,10 @@ async function listMentions(
       `--mentions cannot be combined with --${other}. Put filters in its text, as in --mentions "status:failed 8812".`,
     );
   const { text, filters: typedFilters } = parseSearch(typed);
+  if (typed !== "" && text.trim() === "")
+    throw new UsageError(
+      "--mentions has only filters. Add a word, or write field=value for a payload's field.",
+    );
   const filters = { name: options.name, ...typedFilters };
   const limit = parseIntegerOption("--limit", options.limit) ?? 20;
   checkInteger("--limit", limit, 1, 1_000);

@@ -21,7 +21,31 @@ const UNSPACED = String.raw`[\p{scx=Han}\p{scx=Hira}\p{scx=Kana}\p{sc=Hang}\p{sc
 const WORD_CHARACTER = String.raw`(?:(?!${UNSPACED}(?<!\p{sc=Zinh}))[\p{L}\p{N}\p{M}])`;
 /** The "T" and the "Z" of a timestamp separate its parts. */
 const IN_TIMESTAMP = String.raw`(?=T\d)(?<=\d-\d\d)|(?<=\d-\d\dT)|(?=Z)(?<=:\d\d(?:\.\d+)?)`;
-const BOUNDARY = `(?:(?<!${WORD_CHARACTER})|(?!${WORD_CHARACTER})|${IN_TIMESTAMP})`;
+/** One expression for all words, since its classes take 5 ms to compile. */
+const BOUNDARY = new RegExp(`(?<!${WORD_CHARACTER})|(?!${WORD_CHARACTER})|${IN_TIMESTAMP}`, "iuy");
+
+function isBoundary(value: string, at: number): boolean {
+  BOUNDARY.lastIndex = at;
+  return BOUNDARY.test(value);
+}
+
+/** Returns a function that finds where a value has the text as whole words, or -1. */
+function createFinder(text: string): (value: string) => number {
+  const spellings = listSpellings(text).map((each) =>
+    escapePattern(each).replaceAll(GAP, "[ \\n\\r\\t]+"),
+  );
+  // A lookahead, so that a match inside a word does not hide one that overlaps it.
+  const pattern = new RegExp(`(?=(${spellings.join("|")}))`, "giu");
+  return (value) => {
+    for (const { index, 1: found = "" } of value.matchAll(pattern))
+      if (
+        (text.startsWith("…") || isBoundary(value, index)) &&
+        (text.endsWith("…") || isBoundary(value, index + found.length))
+      )
+        return index;
+    return -1;
+  };
+}
 
 export const escapePattern = (text: string): string =>
   text.replaceAll(/[$()*+.?[\\\]^{|}]/g, "\\$&");
@@ -52,13 +76,9 @@ export function createMatcher(
   sought: readonly SoughtValue[],
 ): (...jsons: string[]) => Mention | undefined {
   const finders = sought.map(({ label, text }) => {
-    const [start, end] = [text[0], text.at(-1)].map((each) => (each === "…" ? "" : BOUNDARY));
-    const spellings = listSpellings(text).map((each) =>
-      escapePattern(each).replaceAll(GAP, "[ \\n\\r\\t]+"),
-    );
-    const pattern = new RegExp(`${start}(?:${spellings.join("|")})${end}`, "iu");
+    const find = createFinder(text);
     return ({ path, value }: Mention): number => {
-      const at = trimZeros(value) === trimZeros(text) ? 0 : value.search(pattern);
+      const at = trimZeros(value) === trimZeros(text) ? 0 : find(value);
       return at >= 0 && hasLabel(`${path} ${value}`, label) ? at : -1;
     };
   });

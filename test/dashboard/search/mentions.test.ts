@@ -99,6 +99,7 @@ test.each(["", " --json"])("jobs --mentions%s shows fields only with --payload",
 
 test.each([
   ["jobs --mentions 8812 --status failed", "Put filters in its text"],
+  ["jobs --mentions name:Pat", "has only filters"],
   ["jobs --mentions=", "The search text must"],
   ["cancel --mentions 8812 --yes", "--mentions"],
   ["requeue --mentions 8812 --yes", "--mentions"],

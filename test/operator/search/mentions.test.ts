@@ -165,3 +165,8 @@ test.each(["UTF8", "LATIN1", "WIN1252", "SQL_ASCII"])(
     expect(await values("→")).toEqual([]);
   },
 );
+
+test("a word is found behind a longer one that overlaps it", () => {
+  const find = createMatcher([{ label: "", text: "a-a" }]);
+  expect([find('"ba-a-a"')?.value, find('"ba-ab"')]).toEqual(["ba-a-a", undefined]);
+});
