@@ -35,7 +35,7 @@ const readTotal = ({ body }: PageResponse) => /([\d,+]+) in total/.exec(body)?.[
 const readChips = ({ body }: PageResponse) =>
   Array.from(
     body.matchAll(/class="chip" href="([^"]*)".*?<bdi>(.*?)<\/bdi>/g),
-    ([, href = "", text]) => ({ href, text }),
+    ([, href = "", text = ""]) => ({ href, text }),
   );
 const chipTexts = (page: PageResponse): string[] => readChips(page).map(({ text }) => text);
 

@@ -149,8 +149,8 @@ const OUTLINE_GROUPS_SQL = `
  */
 export const LATEST_OUTLINES_SQL = `(
     select outline, ending, name from (select distinct queue, name from examined) as source cross join lateral (
-      select last_error from {jobs} where ${FAILED_JOB_FILTER} ${ORDER_BY_LATEST_SQL} limit 1000
-    ) as job cross join lateral ${OUTLINED_SQL} limit 10000)`;
+      select last_error from {jobs} where ${FAILED_JOB_FILTER} ${ORDER_BY_LATEST_SQL} limit 250
+    ) as job cross join lateral ${OUTLINED_SQL} limit 5000)`;
 
 /** Groups the CTE `examined` by error hash, and finds each group's most recent job in `jobs`. */
 export const groupFailuresSql = (

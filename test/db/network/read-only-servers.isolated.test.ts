@@ -315,11 +315,11 @@ test("a SET in the session, as PgBouncer 1.26 sends it, does not hide the server
     asAdmin((client) => getReadOnlyReason(drizzleExecutor(drizzle(client)), false));
   await cause?.begin();
   try {
-    await waitUntil("the server is read-only", async () => (await readReason()) === "setting");
+    await expect.poll(readReason).toBe("setting");
   } finally {
     await cause?.end();
   }
-  await waitUntil("the server is writable", async () => (await readReason()) === undefined);
+  await expect.poll(readReason).toBeUndefined();
 });
 
 test("on PGlite, a worker pauses while the session is read-only", async () => {
