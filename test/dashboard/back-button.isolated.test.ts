@@ -105,6 +105,23 @@ describe.skipIf(browser === undefined)("in Chromium, after Back", () => {
     expect(await readMain(page)).not.toMatch(/paused|Resume/i);
   });
 
+  test("a finished job's page, which is never live, shows the present state too", async () => {
+    await createAdmin({ queue }).cancel(fixture.db, 1);
+    const page = await open("/jobs/1");
+    await submit(page, "requeue");
+    await goBack(page);
+    await waitUntilCurrent(page);
+    expect(await readMain(page)).not.toContain("cancelled");
+  });
+
+  test("the limit form states the limit that it has just set", async () => {
+    const page = await open("/limits?change=pay&key=acme");
+    await submit(page, "set-limit", { running: "4" });
+    await goBack(page);
+    await waitUntilCurrent(page);
+    expect(await readMain(page)).toContain("It is now 4 at once");
+  });
+
   test("a page that cannot refresh shows its age, and its button does nothing", async () => {
     const page = await open("/all-queues");
     await submit(page, "pause-queue");

@@ -23,7 +23,8 @@ import { ZONE_SCRIPT } from "./zone-script.js";
  * A page's age counts from its request, or from the earlier start of a reading that tabs share.
  *
  * Chromium restores a page on "Back", in spite of `no-store`. Even without "Live", it then refreshes
- * until it is current, without its old result, and from a reading that no other tab has begun.
+ * until it is current, without its old result, and from a reading that no other tab has begun. The
+ * form that set a state is cleared, so that it is refreshed too. The response to a POST is left alone.
  *
  * A submitted form's token is kept in the history entry, since "Back" fetches a page with a new
  * one. The second click of a double click is ignored: it would hide the first one's result, or hit
@@ -43,7 +44,9 @@ address.searchParams.delete("told");
 const [load] = performance.getEntriesByType("navigation");
 let token = load?.type === "back_forward" ? history.state : null;
 history.replaceState(token, "", address);
-addEventListener("submit", ({ target: { once } }) => {
+let submitted;
+addEventListener("submit", ({ target }) => {
+  const { once } = (submitted = target);
   if (once) history.replaceState((once.value = token ??= once.value), "");
 });
 addEventListener("click", (event) => {
@@ -119,7 +122,7 @@ const refresh = async () => {
   readAtMs = requestedAtMs - sharedAgeMs;
   updateCheckbox();
 };
-const intervalMs = () => 1000 * (pageIntervalSeconds() ?? 10);
+const intervalMs = () => 1000 * (Number(pageIntervalSeconds()) || 10);
 let timer;
 let isBusy = false;
 let previousTookMs = 0;
@@ -155,7 +158,11 @@ const poll = async () => {
   schedulePoll();
 };
 addEventListener("pageshow", ({ persisted }) => {
-  if (!persisted || label.hidden) return;
+  if (!persisted || document.body.dataset.live) return;
+  if (submitted?.seen) {
+    submitted.reset();
+    document.activeElement?.blur();
+  }
   [loadedUrl, restoredAtMs, dueMs] = [address, Date.now(), 0];
   schedulePoll();
 });
