@@ -185,6 +185,7 @@ describe.skipIf(chromiumPath === undefined)("in Chromium", () => {
         // The chips show the zone's times, and mean the same when they are pasted back.
         const [list, chips] = [page.url(), await page.locator(".chip").allInnerTexts()];
         expect(chips.join()).not.toContain("UTC");
+        expect(await page.getByLabel("Search jobs").inputValue()).toBe(`${chips.join(" ")} `);
         await page.goto("/");
         await page.getByLabel("Search all jobs").fill(chips.join(" "));
         await Promise.all([page.waitForEvent("load"), page.keyboard.press("Enter")]);

@@ -30,6 +30,7 @@ export const LIST_CSS = `
 .chip bdi { color: var(--ink); font-weight: 600; }
 .chip::after { content: "\\d7"; margin-left: 8px; color: var(--ink); }
 #groups:not(:empty) { margin-bottom: 10px; }
+#mentions { overflow-wrap: anywhere; }
 #groups > h2 { display: none; }
 .groups > summary { padding: 6px 10px; background: var(--card); border: 1px solid var(--line); border-radius: 6px; }
 .groups h2 { margin-top: 12px; }

@@ -41,7 +41,7 @@ interface Link {
 export function findLink({ paths: { basePath } }: PageRequest, text: string): Link | undefined {
   const base = escapePattern(basePath.replace(/\/$/, ""));
   const link = new RegExp(
-    String.raw`${base}(?:/-)?/(jobs|recent|search)(?:/(\d+))?/?(\?[^\s#<>"]*?)?(?:#\S*|[.,;:!)\]>"'’”]*(?!\S))`,
+    String.raw`${base}(?:/-)?/(jobs|recent|search)(?:/(\d+))?/?(\?[^\s#|<>"]*?)?(?:[#|]|[.,;:!)\]>"'’”]*(?!\S))`,
   );
   const [, page, id, search] = link.exec(text) ?? [];
   const query = new URLSearchParams(search?.replaceAll("&amp;", "&"));

@@ -1,6 +1,6 @@
 /** The results of the search fields, in the page header and above a list. */
 import { checkFilters } from "../../operator/search/filters.js";
-import { printSearch, type Search } from "../../operator/search/grammar.js";
+import { listTerms, printSearch, type Search } from "../../operator/search/grammar.js";
 import { findMatchingErrors } from "../../operator/search/matching-errors.js";
 import { type SearchResult, searchJobs } from "../../operator/search/search-jobs.js";
 import { suggestSearch } from "../../operator/search/suggest.js";
@@ -18,8 +18,12 @@ import { prunedTable } from "./removed-jobs.js";
 export async function searchPage(request: PageRequest): Promise<Page | string> {
   const { query, paths, appQueue } = request;
   const link = findLink(request, query.get("q") ?? "");
-  if (link !== undefined && link.id === undefined) return paths.to(link, link.query);
   const search = readSearch(request);
+  if (link !== undefined && link.id === undefined) {
+    // The words around a link are a sentence, but the filters beside it apply.
+    const q = printSearch({ filters: search.filters, text: link.query.get("q") ?? "" });
+    return paths.to(link, { ...Object.fromEntries(link.query), ...(q && { q }) });
+  }
   checkFilters(search.filters, appQueue.jobs);
   if (search.text.trim() === "") return searchUrl(request, search);
   const found = await searchJobs(request, appQueue.jobs, { ...search, linkedId: link?.id });
@@ -33,6 +37,7 @@ async function resultsPage(
 ): Promise<Page> {
   const { jobs, pruned, hasMore, tag } = found;
   const isMiss = jobs.length + pruned.length === 0;
+  const errors = isMiss && (await errorsSection(request, search));
   const title = `Search for ${search.text.trim()}`;
   return {
     status: 200,
@@ -40,12 +45,12 @@ async function resultsPage(
     hasSearchField: true,
     content: html`<h1 id="title">${title}</h1>
 ${searchForm(request, printSearch(search))}${filterChips(request, search)}
-${isMiss && didYouMean(request, await listReadings(request, search))}
+${isMiss && !errors && didYouMean(request, await listReadings(request, search))}
 ${jobs.length > 0 && jobsTable(request, {}, await loadListDetails(request, jobs), false)}
 ${hasMore && html`<p class="none">More jobs match than are shown.</p>`}
 ${tag && html`<nav class="pager" aria-label="Pagination"><a href="${request.paths.listUrl({ ...search.filters, tag })}">All jobs with this tag</a></nav>`}
 ${pruned.length > 0 && prunedTable(request, pruned)}
-${describeLookup(found, isMiss)}${isMiss && (await errorsSection(request, search))}
+${describeLookup(search, found, isMiss)}${errors}
 ${mentionsSection(request, search, isMiss)}`,
   };
 }
@@ -61,8 +66,12 @@ async function listReadings(request: PageRequest, search: Search): Promise<reado
   return ranges.map((range) => ({ filters: { ...search.filters, ...range }, text: "" }));
 }
 
-const describeLookup = ({ hasTenants, hasSearchedPruned }: SearchResult, isMiss: boolean): Markup =>
-  html`<p class="none">${isMiss && "No job has this as its id, key, tenant or tag."}
+const describeLookup = (
+  { filters }: Search,
+  { hasTenants, hasSearchedPruned }: SearchResult,
+  isMiss: boolean,
+): Markup =>
+  html`<p class="none">${isMiss && `No job ${listTerms(filters).length > 0 ? "that passes these filters " : ""}has this as its id, key, tenant or tag.`}
 ${isMiss && hasTenants && html`Among thousands of tenants, a pruned job's key may need <code>tenant:</code>.`}
 ${!hasSearchedPruned && "Pruned jobs were not searched, because this database role may not read the processed keys."}</p>`;
 

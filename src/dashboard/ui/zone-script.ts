@@ -33,6 +33,9 @@ const showZone = (root) => {
     if (time.title) time.title = inZone(time.title, at);
   }
   for (const name of root.querySelectorAll("[data-zone]")) name.textContent = name.textContent.replace(/[^()]+/, zoneSwitch.selectedOptions[0].text);
+  for (const field of root.querySelectorAll(".finder input"))
+    field.defaultValue = field.defaultValue.replace(/(?<=[sS]ince:"|[uU]ntil:")(\d{4}-\d\d-\d\d) ([\d:.]{8,12}) (UTC|[+-]\d\d:\d\d)/g,
+      (text, date, time, offset) => (isNaN(new Date(date + "T" + time)) ? text : inZone(text, new Date(date + "T" + time + offset.replace("UTC", "Z")))));
   for (const field of root.querySelectorAll("input[data-time]")) {
     const at = new Date(field.dataset.time);
     const text = inZone(field.dataset.time.replace("T", " ").replace(/(\.000)?Z/, " UTC"), at);

@@ -24,10 +24,17 @@ export type Term = readonly [field: keyof JobFilters, value: string];
 
 const MAX_BYTES = 10_000;
 const FIELDS: readonly (keyof JobFilters)[] = ["status", ...FILTER_NAMES];
-const NAMES = ["state", "tenant", ...FIELDS.filter((field) => field !== "where")];
+/** With any other value, `error:503` is a word that must be in the job's error. */
+export const ERROR_ID = String.raw`[\da-f]{10,16}`;
+const NAMES = [
+  "state",
+  "tenant",
+  String.raw`error(?=:${ERROR_ID},?(?!\S))`,
+  ...FIELDS.filter((field) => field !== "where" && field !== "error"),
+];
 
 /** A time needs no quotes around its spaces. */
-const TIME = String.raw`(?<=(?:since|until):)(?:(?:[\d-]+ )?[\d:.]+:[\d:.Z+-]+(?: (?:UTC|GMT|[+-]\d[\d:]*))?|\w+ ago)`;
+const TIME = String.raw`(?<=(?:since|until):)(?:(?:[\d-]+ )?[\d:.]+:[\d:.Z+-]+(?: (?:UTC|GMT|[ap]m|[+-]\d[\d:]*))?|\w+ ago)`;
 const VALUE = String.raw`${TIME}|(?:(?<=tag:)[^\s"=]+=)?(?:${QUOTED})|[^\s"]+?`;
 const CONDITION = String.raw`payload[.:]((?:${JSON_STRING}|\S)+)`;
 /** Matches the text's words too, so that a filter inside their quotes stays text. */
@@ -92,6 +99,7 @@ const spell = (value: string): string =>
 export function printTerm([field, value]: Term): string {
   if (field === "where")
     return `payload:${value.replaceAll(new RegExp(JSON_STRING, "g"), escapeJsonLine)}`;
+  if (field === "error") return `error:${value.padStart(10, "0")}`;
   const tenant = field === "tag" ? /^tenant=(.+)/s.exec(value)?.[1] : undefined;
   return tenant === undefined ? `${field}:${spell(value)}` : `tenant:${spell(tenant)}`;
 }

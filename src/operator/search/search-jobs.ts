@@ -284,17 +284,17 @@ async function findLatestRuns(
 /**
  * Reads an id as pages and commands print it: `7`, `#7`, `Job 7` or `report #7`. Among other words
  * it may be an order's number, so then it counts only if they include that job's name. A list of ids
- * has a comma and a space between them.
+ * has spaces between them.
  */
 function parseId(text: string): {
   readonly id: readonly number[];
   readonly hasId: (job: Pick<TaggedJob, "id" | "name">) => boolean;
 } {
-  if (/^#?\d{1,15}(?:,\s+#?\d{1,15})+(?:,\s*…)?$/.test(text)) {
+  if (/^#?\d{1,15}(?:,?\s+#?\d{1,15})+(?:,\s*…)?$/.test(text)) {
     const ids = Array.from(text.match(/\d+/g) ?? [], Number);
     return { id: ids, hasId: (job) => ids.includes(job.id) };
   }
-  const [match, digits] = /(?:^|\bjob\s+#?|(?<![=:"])#)(\d+)\b/i.exec(text) ?? [];
+  const [match, digits] = /(?:^|\b(?:job|id)[:\s]+#?|(?<![=:"])#)(\d+)\b/i.exec(text) ?? [];
   const id = Number(digits);
   return {
     id: Number.isSafeInteger(id) && id > 0 ? [id] : [],

@@ -6,7 +6,7 @@ import { JOB_STATES } from "../../row/types.js";
 import type { AdminScope } from "../scope.js";
 import { splitWords } from "./copied-text.js";
 import { checkFilters } from "./filters.js";
-import { joinTerms, listTerms, printSearch, type Search, type Term } from "./grammar.js";
+import { ERROR_ID, joinTerms, listTerms, printSearch, type Search, type Term } from "./grammar.js";
 import { LIST_LIKELY_TAGS } from "./sql.js";
 
 /** The job names and queues of the app's definitions. */
@@ -23,8 +23,8 @@ const toWord = ([field, value]: Term): string =>
   field === "retrying" ? field : value.replace(/^tenant=/, "");
 
 /**
- * Respells a mistyped name, queue or tag, and turns a word that is a state, a name, a queue or a
- * tenant into that filter. Empty if neither applies.
+ * Respells a mistyped name, queue or tag, and turns a word that is a state, a name, a queue, a
+ * tenant or the id of an error group into that filter. Empty if neither applies.
  */
 export async function suggestSearch(
   { db, tables }: AdminScope,
@@ -38,16 +38,31 @@ export async function suggestSearch(
     const values = known.flatMap(([each, text]) => (each === field ? text : []));
     return [field, (field !== "retrying" && findNearWord(values, value)) || value];
   });
-  const words = splitWords(search.text).filter((word) => {
-    const term = known.find((each) => fold(toWord(each)) === fold(word));
-    // A number is an id or an order, even if it is also a tenant.
-    const isText = !term || /^\P{L}*$/u.test(word) || terms.some(([field]) => field === term[0]);
-    if (!isText) terms.push(term);
-    return isText;
-  });
-  const isSameText = words.length === splitWords(search.text).length;
-  const meant = { filters: joinTerms(terms), text: isSameText ? search.text : words.join(" ") };
+  const meant = promoteWords(known, terms, search.text);
   return printSearch(meant) === printSearch(search) || !isValid(meant) ? [] : [meant];
+}
+
+function promoteWords(known: readonly Term[], given: readonly Term[], text: string): Search {
+  const terms = [...given];
+  const words: string[] = [];
+  for (const word of splitWords(text)) {
+    const term = findTerm(known, word);
+    if (term === undefined || terms.some(([field]) => field === term[0])) {
+      words.push(word);
+      continue;
+    }
+    terms.push(term);
+    // As in `status: failed`.
+    if (words.at(-1)?.endsWith(":")) words.pop();
+  }
+  return { filters: joinTerms(terms), text: terms.length > given.length ? words.join(" ") : text };
+}
+
+function findTerm(known: readonly Term[], word: string): Term | undefined {
+  // A number is an id or an order, even if it is also a tenant.
+  if (!/\p{L}/u.test(word) || word.endsWith(":")) return undefined;
+  if (new RegExp(`^${ERROR_ID}$`).test(word)) return ["error", word];
+  return known.find((each) => fold(toWord(each)) === fold(word));
 }
 
 function isValid({ filters }: Search): boolean {

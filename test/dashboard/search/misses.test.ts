@@ -35,6 +35,7 @@ const readOffers = ({ body }: PageResponse): string[] =>
 test.each([
   ["Failed", "status:failed", [REPORT, MAIL]],
   ["retrying", "status:queued retrying:true", [RETRY]],
+  ["status: failed", "status:failed", [REPORT, MAIL]],
   ["Mail", "name:mail", [MAIL]],
   [
     "failed mails since:2020-01-01",
@@ -67,6 +68,9 @@ test.each([
   ["mail #288246", []],
   ["no paper", [REPORT]],
   ["paper no", [REPORT]],
+  ["error:paper", [REPORT]],
+  ["2 1", [REPORT, MAIL]],
+  ["id:2", [MAIL]],
   ['"paper no"', []],
   ["no pap", []],
   ["1,000", [CANCELLED]],
@@ -86,7 +90,7 @@ test.each([
 test.each([
   ["status:paid", "status must be one of"],
   ["since:launch", "since must be"],
-  ["error:0A000086:SSL routines", "error must be"],
+  ["since:8:00 pm", "since must be"],
   ['name:""', "needs a value"],
   ["status:failed status:done", "Remove status:failed or status:done"],
   ["tenant:a tag:b=1", "Remove tenant:a or tag:b=1"],
@@ -98,6 +102,10 @@ test.each([
   await fixture.rows(`update queue_jobs set idempotency_key = $1 where id = ${RETRY}`, [text]);
   const href = /href="([^"]*)">Search for it as text/.exec(page.body)?.[1] ?? "";
   expect(readIds(await open(resolveLink("/search", href)))).toEqual([RETRY]);
+});
+
+test("a search says that its filters may have excluded a job", async () => {
+  expect((await open(searchPath("status:done 1"))).text).toContain("No job that passes these");
 });
 
 test("a key that looks like a filter is one link away from the empty list", async () => {
@@ -129,7 +137,7 @@ test("no search fails, and no offer is refused", () => {
       "phase:lost",
       "limitKey:a",
       "payload.a=1",
-      "error:ab",
+      "error:0123456789ab",
       "tag:a",
     ),
     fc.string({ unit: fc.constantFrom(...Array.from("a1 ,.:=\"'\\<[{(%…😀")), maxLength: 5 }),

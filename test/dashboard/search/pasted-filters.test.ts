@@ -91,13 +91,13 @@ test("a list's chips and its search field select its jobs, alone and beside a wo
   ));
 
 test("a chip leads to the same search without it", async () => {
-  const { body } = await open(browser, searchPath("9001 retrying:true error:ab name:a"));
+  const { body } = await open(browser, searchPath("9001 retrying:true error:0123456789ab name:a"));
   const pages = (body.match(/(?<=class="chip" href=")[^"]*/g) ?? []).map((href) =>
     open(browser, resolveLink("/search", href)),
   );
   expect((await Promise.all(pages)).map((page) => readChips(page).join(" "))).toEqual([
     "name:a",
-    "status:queued error:ab retrying:true",
+    "status:queued error:0123456789ab retrying:true",
     "status:queued name:a retrying:true",
     "status:queued name:a",
   ]);

@@ -109,6 +109,7 @@ describe("pasted into the search", () => {
     `https://app.example${BASE_PATH}/jobs/1.`,
     `(https://app.example${BASE_PATH}/jobs/1)`,
     `[the job](https://app.example${BASE_PATH}/jobs/1), thanks`,
+    `<https://app.example${BASE_PATH}/jobs/1|the job>`,
     `Can you look at https://app.example${BASE_PATH}/jobs/1? It failed.`,
   ])("%s finds the job", async (text) => {
     expect(await search(text)).toContain(JOB);
@@ -200,6 +201,11 @@ test.each(DRIVERS)("on $driver, errors, mentions and near tags are found", async
   expect((await open("/search?q=tenant:amce", { db: app.db })).text).toContain("mean tenant:acme");
 });
 
+test("the filters beside a list's link apply too", async () => {
+  const page = await open(searchPath(`see ${BASE_PATH}/jobs?status=failed tenant:acme`));
+  expect(readChips(page)).toEqual(["status:failed", "tenant:acme"]);
+});
+
 test("several ids find their jobs", async () => {
   expect(await search("1, 2")).toEqual([OTHER, JOB]);
 });
@@ -207,6 +213,7 @@ test("several ids find their jobs", async () => {
 test("an error group's id finds its jobs", async () => {
   const id = /error=([\da-f]+)/.exec((await open("/")).body)?.[1] ?? "";
   expect(await search(`error:${id}`)).toEqual([JOB]);
+  expect((await open(searchPath(id))).text).toContain(`Did you mean status:failed error:${id}`);
 });
 
 test("a schedule finds its latest job", async () => {
