@@ -174,21 +174,25 @@ function isParentStepDiscarded(jobs: RelatedJobs, link: ParentLink, members: Act
 const hasCompensatingJob = ({ hasCancelFollowUp, whenFailed }: JobForRequeue): boolean =>
   hasCancelFollowUp || whenFailed?.compensates === true;
 
-const PERMANENT_ERROR_NAMES: readonly unknown[] = ["FailJob", "JobFailedError", "StepFailedError"];
-
-const hasPermanentError = ({ error }: JobForRequeue): boolean =>
-  PERMANENT_ERROR_NAMES.includes(error?.name);
-
 /**
- * Whether this step's failure is the reason why the job failed.
+ * Whether this step's failure may be the reason why the job failed.
  *
  * The job's error normally names the step that it came from. If it names none and is not retryable,
  * the most recently failed step is assumed to be the cause.
  */
-const causedJobFailure = (job: JobForRequeue, step: StepForRequeue): boolean =>
+const mayHaveCausedFailure = (job: JobForRequeue, step: StepForRequeue): boolean =>
   job.error?.step === undefined
-    ? hasPermanentError(job) && step.isLastFailure
+    ? (job.error?.name === "FailJob" || job.error?.isFromChild === true) && step.isLastFailure
     : step.kind === "error" && step.name === job.error.step;
+
+/**
+ * Whether the job failed with this step's error. `step.jobs` throws none, and `from` would repeat
+ * its successful children, so for several children it is enough that they may be the cause.
+ */
+const causedJobFailure = (job: JobForRequeue, step: StepForRequeue): boolean =>
+  mayHaveCausedFailure(job, step) &&
+  (job.error?.step !== undefined ||
+    (step.kind === "jobs" && (job.error?.isFromChild || Number(step.children?.count) > 1)));
 
 /**
  * Whether a requeued job should continue or retry this step. Pending steps continue.
@@ -218,7 +222,7 @@ export function shouldRunStep(
  */
 const findRollbackCauses = (job: JobForRequeue): readonly string[] => [
   ...job.steps
-    .filter((step) => step.hasFailed && step.isMovedPast && causedJobFailure(job, step))
+    .filter((step) => step.hasFailed && step.isMovedPast && mayHaveCausedFailure(job, step))
     .map(({ name }) => name),
   ...(job.error?.afterStep !== undefined ? [job.error.afterStep] : []),
 ];
@@ -315,7 +319,7 @@ const findLostChildren = (
       if (blockingIds.length === 0) return [];
       if (conflicts.includes(step)) return [{ ...risk, cause: "conflict" }];
       // A handler that has coped with these failures will do so again.
-      return step.isMovedPast && !causedJobFailure(job, step)
+      return step.isMovedPast && !mayHaveCausedFailure(job, step)
         ? []
         : [{ ...risk, cause: "blocked" }];
     }),
@@ -361,7 +365,7 @@ const hasReusableChild = ({ children }: StepForRequeue): boolean =>
  * - The handler ran another step after a step failed.
  * - A child job succeeded, and the handler then ran another step and threw `FailJob`.
  */
-const mayHaveRolledBack = (job: JobForRequeue): boolean =>
+export const mayHaveRolledBack = (job: JobForRequeue): boolean =>
   hasCompensatingJob(job) ||
   job.error?.afterStep !== undefined ||
   job.steps.some(

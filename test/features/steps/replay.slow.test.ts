@@ -203,13 +203,14 @@ describe("a requeue", () => {
       },
     );
 
-    test("is retried if the handler caught it, ran another step and then threw FailJob", async () => {
+    test("is not retried if the handler ran a fallback and then threw an unrelated FailJob", async () => {
       const result = await afterRequeue(async (context) => {
         if (await first(context)) return "went on";
-        await context.step("notify", () => 1);
-        throw new FailJob("No way.");
+        const paidBy = await context.step("fallback", () => "invoice");
+        if (isDown) throw new FailJob("No address.");
+        return paidBy;
       });
-      expect(result).toBe("went on");
+      expect(result).toBe("invoice");
     });
   });
 });

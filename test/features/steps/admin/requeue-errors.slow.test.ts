@@ -80,13 +80,13 @@ describe("requeueing a job with failed steps", () => {
     expect(shop.effects).toEqual(["try card", "invoice", "mail"]);
   });
 
-  test.each<[string, (error: unknown) => unknown]>([
-    ["rethrows it", (error) => error],
-    ["throws FailJob", () => new FailJob("No flight.")],
-    ["throws FailJob with it as the cause", (cause) => new FailJob("No flight.", { cause })],
+  test.each<[string, (error: unknown) => unknown, boolean]>([
+    ["rethrows it", (error) => error, true],
+    ["throws FailJob", () => new FailJob("No flight."), false],
+    ["throws FailJob with it as the cause", (cause) => new FailJob("No flight.", { cause }), true],
   ])(
     "a bulk requeue skips a job whose handler runs a compensating step and then %s",
-    async (_, wrap) => {
+    async (_, wrap, isRetried) => {
       const shop = openShop(fixture, "flight");
       const id = await shop.run(async ({ step }) => {
         await step("flight", retryableStep(shop, "flight"), { maxAttempts: 1 }).catch(
@@ -101,8 +101,8 @@ describe("requeueing a job with failed steps", () => {
       ]);
       expect(await admin.requeue(fixture.db, id)).toBe("requeued");
       await shop.drain();
-      expect(shop.effects).toEqual(["try flight", "undo", "try flight"]);
-      expect(await shop.statusOf(id)).toBe("done");
+      expect(shop.effects).toEqual(["try flight", "undo", ...(isRetried ? ["try flight"] : [])]);
+      expect(await shop.statusOf(id)).toBe(isRetried ? "done" : "failed");
     },
   );
 
