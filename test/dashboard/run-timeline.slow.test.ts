@@ -111,7 +111,7 @@ test("the timeline of a job with retried steps draws one bar per step attempt", 
   const rows = await getTimelineRows(id);
   expect(rows).toMatchObject([
     { label: "load done", tones: ["done"] },
-    { label: "card done, attempt 3", tones: ["failed", "failed", "done"] },
+    { label: "card done, try 3", tones: ["failed", "failed", "done"] },
     { label: "mail failed", tones: ["failed", "failed"] },
   ]);
   expect(Math.min(...rows.slice(1).flatMap(({ widths }) => widths))).toBeGreaterThan(0.1);
@@ -282,7 +282,7 @@ test("shows a step's attempt number as a lower bound if the error history is tru
     id,
     JSON.stringify(errors),
   ]);
-  expect(await getTimelineLabels(id)).toContain("step 1 done, attempt 11 or later");
+  expect(await getTimelineLabels(id)).toContain("step 1 done, try 11 or later");
 });
 
 test("concatenates adjacent string chunks of the output, and puts other chunks on their own lines", async () => {

@@ -1,9 +1,9 @@
 /** Words the decision on a requeue for the operator. */
 import { formatList, pluralize } from "../../feature-admin/format.js";
 import type { JobState } from "../../row/types.js";
-import { isUnstored } from "../story/story.js";
+import { isUnstored, listStepNames } from "../story/story.js";
 import type { JobForRequeue, RelatedJobs, StepForRequeue } from "./families.js";
-import { type AbandonedChild, getStepNames, type RequeueRisk } from "./rule.js";
+import { type AbandonedChild, getStepNames, mayHaveRolledBack, type RequeueRisk } from "./rule.js";
 import type { RequeueChanges } from "./sql.js";
 
 /** Explains to the operator why requeueing `job` may be unsafe. */
@@ -120,7 +120,26 @@ export function describeRerunSteps(
     children > 0 &&
       `They will again enqueue the ${pluralize(children, "child job")} that they had.`,
     hasNewKeys && story.mayLackStep && UNNAMED_STEP_WARNING,
+    ...describeKeptSteps(
+      job,
+      fromStart ? [] : listStepNames(story).filter((name) => !rerun.has(name)),
+    ),
   ].filter((sentence) => sentence !== false);
+}
+
+/** Names the steps that do not run again, if the job has gone on after a failure or may be undone. */
+function describeKeptSteps(
+  job: JobForRequeue,
+  kept: readonly string[],
+): readonly (string | false)[] {
+  const failed = kept.filter((name) => job.steps.some((s) => s.name === name && s.hasFailed));
+  const others = kept.filter((name) => !failed.includes(name));
+  return [
+    failed.length > 0 && `These steps keep their failures: ${formatQuotedList(failed)}.`,
+    others.length > 0 &&
+      mayHaveRolledBack(job) &&
+      `These steps are skipped: ${formatQuotedList(others)}. If any has been undone, requeue the job from the start (--from-start) instead.`,
+  ];
 }
 
 /** Says what a correction means for the job's unfinished waits, and for its parents. */

@@ -149,7 +149,7 @@ async function confirmRequeue(
   plan: ChangePlan,
 ): Promise<ConfirmedChange> {
   const confirmed = await chooseRequeueTime(request);
-  const preview = mayAsk(request.options) ? await previewRequeue(request, plan) : undefined;
+  const preview = mayAsk(request.options) ? await previewRequeue(request, plan, true) : undefined;
   const lines = preview?.lines.map((line) => toPrintable(line));
   if (lines === undefined || (await confirm([...lines, "Requeue?"].join("\n")))) return confirmed;
   throw new UsageError("No jobs were requeued.");
@@ -161,7 +161,8 @@ export const requeue = defineJobChangeCommand({
 With a filter, several ids, --payload or --keep-time, a delayed or snoozed job keeps its time.
 Completed steps are kept, and failed child jobs are requeued too.
 A filter skips and reports jobs that could duplicate a side effect. Pass their ids to run them.
-In a terminal, it asks before it discards steps or a payload, or if a whenFailed follow-up has run.
+In a terminal, it asks before it discards steps or a payload, or requeues a job that a filter would
+skip. It also asks if a whenFailed follow-up has run.
 --from-start and --from repeat completed steps, so they require ids instead of a filter.
 --payload corrects one job's payload, and imports your app to validate it. If the job has run
 steps, add --keep-steps, --from-start or --from.`,

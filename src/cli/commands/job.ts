@@ -190,11 +190,14 @@ function formatErrors(
 }
 
 /** Formats an attempt's end time and, if recorded, its duration and worker. */
-function formatAttempt({ attempt, at, startedAt, worker, step }: StoredError, now: Date): string {
+function formatAttempt(error: StoredError, now: Date): string {
+  const { attempt, at, startedAt, worker, step, stepRanMs } = error;
   const tookMs = Date.parse(at) - Date.parse(startedAt ?? "");
   return [
     `attempt ${attempt}`,
-    ...(step === undefined ? [] : [`in step "${toPrintable(step)}"`]),
+    ...(step === undefined
+      ? []
+      : [`${stepRanMs ? "in" : "with the stored error of"} step "${toPrintable(step)}"`]),
     formatTime(new Date(at), now),
     ...(tookMs >= 0 ? [`after ${formatPreciseDuration(tookMs)}`] : []),
     ...(worker === undefined ? [] : [`on ${toPrintable(worker)}`]),

@@ -12,7 +12,7 @@ import { type HtmlValue, html, type Markup } from "../ui/html.js";
 import { button, hiddenInput } from "../ui/widgets.js";
 import { backLink, confirmationPage, formPage, hiddenInputs } from "./form-pages.js";
 
-/** Makes a form ask before it repeats steps. A script omits it, and acts at once. */
+/** Makes a form ask before it repeats steps or overrides a risk. A script omits it. */
 export const ASK_FIELD: Markup = hiddenInput("ask", "1");
 
 /** A browser rewrites the line breaks in a field, so a step's name is sent encoded. */

@@ -220,12 +220,12 @@ function actionButtons({ job, steps, story, reasons }: JobReport, editLink: Html
   const buttons = actions.map(([action, text]) =>
     action === "run-now" ? runNowButton(waitsFor, steps) : button(action, text),
   );
-  const canRestart =
-    story.entries.some(isStepEntry) && mayBeRequeued(status) && !hasReason(reasons, "replaced");
+  const mayHaveSteps = story.mayLackStep || story.entries.some(isStepEntry);
+  const canRestart = mayHaveSteps && actions.some(([action]) => action === "requeue");
   const restartForm =
     canRestart &&
     jobActionForm(job, [ASK_FIELD, button("requeue-from-start", "Requeue from start…")]);
-  return html`${buttons.length > 0 && jobActionForm(job, [buttons, editLink], { ...getJobFacts(job, steps), holdsKey })}${restartForm}`;
+  return html`${buttons.length > 0 && jobActionForm(job, [ASK_FIELD, buttons, editLink], { ...getJobFacts(job, steps), holdsKey })}${restartForm}`;
 }
 
 /** Renders the form that the `allow` option enables for a job in this state, if any. */

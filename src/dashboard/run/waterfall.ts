@@ -127,7 +127,7 @@ ${jobs.length > 0 && html`<ol class="children">${jobs.map((line) => line.draw(ax
 const isExpandedByDefault = ({ kind, tone }: TimelineRow): boolean =>
   tone === "failed" || (kind === "jobs" && (tone === "waiting" || tone === "caught"));
 
-/** A row's status label, including the progress of its child jobs or its attempt number. */
+/** A row's status label, including the progress of its child jobs or the number of its try. */
 function rowStatusLabel(
   job: StoredJobDetails,
   { kind, state, tone, errors, tries }: TimelineRow,
@@ -140,7 +140,7 @@ function rowStatusLabel(
     errors.length + Math.max(0, tries.length - Number(tone === "running"));
   if (failures === 0 || !["done", "running"].includes(tone)) return state;
   const isKnown = failedTries.length > 0 || job.errors.length < MAX_STORED_ERRORS;
-  return `${state}, attempt ${failures + 1}${isKnown ? "" : " or later"}`;
+  return `${state}, try ${failures + 1}${isKnown ? "" : " or later"}`;
 }
 
 function childProgressText(counts: StepDetails["counts"]): string {

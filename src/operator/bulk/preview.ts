@@ -158,7 +158,12 @@ export async function describeCircumstances(
   const startsJobs = ["requeue", "run-now"].includes(plan.change.action);
   const options = { finds_pauses: startsJobs, is_one_group: filter?.error !== undefined };
   const { errors, isSample, paused } = await readCircumstances(call, getPlannedIds(plan), options);
-  const requeue = await previewRequeue(scope, plan);
+  const requeue = await previewRequeue(
+    scope,
+    plan,
+    true,
+    ({ answer, note }) => answer === "requeued" && note !== undefined,
+  );
   // If the requeue names each job, it names their errors too.
   const unnamed = requeue?.answers.length ? [] : errors;
   const count = (jobs: number): string => `${isSample ? "At least " : ""}${formatJobs(jobs)}`;

@@ -29,26 +29,38 @@ export interface RequeuePreview {
  * Names each job, and what a dry run of the plan would do to it. Returns undefined if the plan is
  * no requeue, or if there is nothing to confirm.
  *
- * @param mustAsk Whether to ask even if no follow-up has run. By default, that is so if the requeue
- * discards steps or a payload.
+ * @param mayAsk Whether to ask even if no follow-up has run: if the requeue discards steps or a
+ * payload, or if a job's result is notable. By default, one that overrides a risk is.
  */
 export async function previewRequeue(
   scope: ChangeScope,
   plan: ChangePlan,
-  mustAsk?: boolean,
+  mayAsk: boolean,
+  isNotable = ({ despite }: JobResult<string>): boolean => despite !== undefined,
 ): Promise<RequeuePreview | undefined> {
   if (plan.change.action !== "requeue") return undefined;
-  const { admin, db, tables, appQueue } = scope;
+  const { db, tables } = scope;
   const { payload, keepSteps: _keepSteps, ...given } = plan.change.options;
   const options = resolveRequeueOptions("requeueMany", given);
   const [executor, ids] = [toExecutor("requeue", db), getPlannedIds(plan)];
   const warnings = await describeFollowUps(executor, tables, ids, options);
-  const asks = mustAsk ?? (discardsSteps(options) || payload !== undefined);
-  if (warnings.length === 0 && !asks) return undefined;
+  if (warnings.length === 0 && !mayAsk) return undefined;
   const described = ids.length <= MAX_DESCRIBED_JOBS ? ids : [];
   const dryRun = { executor, tables, isInTransaction: false, isDryRun: true };
   const results = await changeJobs(toOperation(scope, plan), dryRun, described);
-  const tenants = await readTenants(executor, appQueue, described);
+  const asks = discardsSteps(options) || payload !== undefined || results.some(isNotable);
+  if (warnings.length === 0 && !asks) return undefined;
+  const { answers, lines } = await describeResults(scope, results, options);
+  return { answers, lines: lines.concat(warnings) };
+}
+
+async function describeResults(
+  { admin, db, appQueue }: ChangeScope,
+  results: readonly JobResult<string>[],
+  options: ResolvedRequeueOptions,
+): Promise<RequeuePreview> {
+  const ids = results.map(({ id }) => id);
+  const tenants = await readTenants(toExecutor("requeue", db), appQueue, ids);
   const lines: string[] = [];
   for (const result of results) {
     const job = await admin.getJob(db, result.id);
@@ -57,7 +69,7 @@ export async function previewRequeue(
   const answers = results.map(({ answer }) => answer);
   if (discardsSteps(options) && mayRequeue(answers))
     lines.push("Side effects such as payments or emails may happen twice.");
-  return { answers, lines: lines.concat(warnings) };
+  return { answers, lines };
 }
 
 /** There are no answers if the jobs were too many to describe. */

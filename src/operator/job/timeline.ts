@@ -121,8 +121,9 @@ function buildStepRow(run: TimelineContext, entry: StoryEntry): TimelineRow {
     ? (latestAttemptState(run.job) ?? STOPPED_ROW_STATUS)
     : getStepStatus(run, entry);
   const bars = [
+    // Without `stepRanMs`, the step did not run: the handler rethrew its stored error.
     ...errors
-      .map(({ at, stepRanMs }) => toTry(at, stepRanMs))
+      .flatMap(({ at, stepRanMs }) => (stepRanMs ? toTry(at, stepRanMs) : []))
       .map(({ from, to }) => createBar("failed", from, to, true)),
     ...steps.map((step) => toStepBar(run, step)),
     ...tries.map((each) =>

@@ -97,7 +97,7 @@ export const REQUEUE_MESSAGES: ResultMessages<RequeueResult> = {
     label: "it has expired, or its work may have been undone",
     text: "skipped: it has expired, or its work may have been undone",
     summary: "skipped: expired, or possibly undone by later steps or a follow-up",
-    summaryIfForced: "requeued, although expired, or possibly undone by later steps or a follow-up",
+    summaryIfForced: "requeued despite the warning",
     advice:
       "skipped, because they would run too late, or as if nothing had been undone. To requeue them anyway, pass their ids or --force. Use an id with --from-start to repeat undone steps.",
   },

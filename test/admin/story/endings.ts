@@ -11,6 +11,7 @@ export const queue = createQueue({
   jobs: {
     order: defineJob(base),
     retried: defineJob({ ...base, maxAttempts: 2 }),
+    picky: defineJob({ ...base, maxAttempts: 3, retryIf: () => false }),
     timed: defineJob({ ...base, timeout: { seconds: 1.5 } }),
     late: defineJob({ ...base, finishWithin: { seconds: 1.5 } }),
   },

@@ -16,6 +16,14 @@ export function createOperator(fixture: Fixture) {
   const cli = async (...args: string[]) => (await runInProcess(args, fixture.url)).output;
   const plain = ({ text }: PageResponse) => text.replaceAll("&quot;", '"');
 
+  const readList = (label: string, text: string): string[] =>
+    JSON.parse(`[${new RegExp(`${label}: (.*?)\\.`).exec(text)?.[1] ?? ""}]`);
+  const clickRequeue = async (path: string) =>
+    browser.post(path, {
+      ...hiddenFields(await browser.get(path), 'value="requeue"'),
+      action: "requeue",
+    });
+
   /** The key of each step that was called. */
   type Keys = Map<string, string>;
 
@@ -40,7 +48,7 @@ export function createOperator(fixture: Fixture) {
         sleep: () => realStep.sleep("nap", { hours: 1 }),
       });
     }
-    return { order, retried: order, timed: order, late: order };
+    return { order, retried: order, timed: order, late: order, picky: order };
   }
 
   async function runToEnd(ending: Pick<Ending, "name" | "rest" | "events">) {
@@ -149,5 +157,16 @@ export function createOperator(fixture: Fixture) {
     ]);
   }
 
-  return { admin, browser, cli, runToEnd, rerun, readConfirmation, expectStory };
+  return {
+    admin,
+    browser,
+    cli,
+    plain,
+    readList,
+    clickRequeue,
+    runToEnd,
+    rerun,
+    readConfirmation,
+    expectStory,
+  };
 }

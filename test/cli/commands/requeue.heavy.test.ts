@@ -105,3 +105,15 @@ test.each([
     expect(await Promise.all(ids.map(shop.statusOf))).toEqual(statuses);
   },
 );
+
+test.each([
+  { typed: "y\n", code: 0, status: "queued" },
+  { typed: "n\n", code: 2, status: "failed" },
+])("in a terminal, requeue asks before it resumes a saga: %j", async ({ typed, code, status }) => {
+  const shop = openShop(fixture, "flight");
+  const trip = await shop.run(shop.saga());
+  const run = await runCommand(["requeue", String(trip)], { databaseUrl: fixture.url, typed });
+  expect(run.errors).toContain('run again: "flight"');
+  expect(run.errors).toContain('are skipped: "hotel", "cancel hotel"');
+  expect([run.code, await shop.statusOf(trip)]).toEqual([code, status]);
+});
