@@ -366,7 +366,8 @@ describe("individual jobs in a batch", () => {
     await waitForDone(2);
     expect(observations).toEqual([[true, false, false, false]]);
     expect(await fixture.rows("select n from vectors order by n")).toEqual([{ n: 1 }, { n: 2 }]);
-    expect(await fixture.job(first ?? 0)).toMatchObject({ status: "cancelled" });
+    // The commit writes only the other jobs. This one's outcome follows in its own statement.
+    await expect.poll(() => fixture.job(first ?? 0)).toMatchObject({ status: "cancelled" });
   });
 });
 
