@@ -167,7 +167,7 @@ function toAttemptEntries(
   const hasGoneOn =
     error !== job.errors.at(-1) ||
     (job.status !== "failed" && Number(job.startedAt ?? Infinity) > Date.parse(at));
-  const name = step === undefined ? `Attempt ${attempt}` : `Attempt ${attempt}, in ${step}`;
+  const name = [`Attempt ${attempt}`, step].filter(Boolean).join(", in ");
   const shared = { steps: [], errors: [error], tries: [] };
   return [
     ...(hasStepEntry ? [] : [{ kind: "attempt", name, ...shared } as const]),
