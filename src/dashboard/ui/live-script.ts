@@ -23,8 +23,8 @@ import { ZONE_SCRIPT } from "./zone-script.js";
  * A page's age counts from its request, or from the earlier start of a reading that tabs share.
  *
  * Chromium restores a page on "Back", in spite of `no-store`. Even without "Live", it then refreshes
- * until it is current, without its old result, and from a reading that no other tab has begun. The
- * form that set a state is cleared, so that it is refreshed too. The response to a POST is left alone.
+ * until it is current, without its old result, and from a reading that no other tab has begun. A
+ * submitted limit form is cleared, so that it is refreshed too. The response to a POST is left alone.
  *
  * A submitted form's token is kept in the history entry, since "Back" fetches a page with a new
  * one. The second click of a double click is ignored: it would hide the first one's result, or hit
@@ -159,10 +159,11 @@ const poll = async () => {
 };
 addEventListener("pageshow", ({ persisted }) => {
   if (!persisted || document.body.dataset.live) return;
-  if (submitted?.seen) {
+  if (submitted?.matches(".limit-form")) {
     submitted.reset();
     document.activeElement?.blur();
   }
+  submitted = undefined;
   [loadedUrl, restoredAtMs, dueMs] = [address, Date.now(), 0];
   schedulePoll();
 });

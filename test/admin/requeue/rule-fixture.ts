@@ -62,7 +62,7 @@ function buildJobs(family: Family, idOf: (name: string) => number): JobForRequeu
     const { childNames, doneWithKey = [], areAllDeleted = false } = step;
     const ids = childNames?.map(idOf);
     const lists = { doneWithKey, lostIds: [], strictIds: [], blockingIds: [] };
-    const children = ids ? { name, ids, count: ids.length, ...lists, areAllDeleted } : null;
+    const children = ids ? { name, ids, ...lists, areAllDeleted } : null;
     return { ...STEP, id: idOf(name), name, children, ...step };
   };
   const getLinks = (child: string) =>

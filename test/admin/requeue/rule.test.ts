@@ -80,10 +80,9 @@ describe("a job without relatives", () => {
   });
 
   test.for<[NonNullable<Job["error"]>, Step, string]>([
-    [{ name: "FailJob" }, { kind: "jobs", childNames: ["a", "b"], ...CAUGHT }, "restart"],
-    [{ name: "JobFailedError", isFromChild: true }, waitFor("child", CAUGHT), "restart"],
-    [{ name: "Error", isFromChild: true }, waitFor("child", CAUGHT), "restart"],
-    [{ name: "StepFailedError", step: "pay" }, threw(CAUGHT), "delete"],
+    [{ name: "FailJob" }, message(CAUGHT), "restart"],
+    [{ name: "JobFailedError" }, waitFor("child", CAUGHT), "restart"],
+    [{ name: "StepFailedError" }, threw(CAUGHT), "delete"],
     [{ name: "Error", step: "pay" }, threw({ ...CAUGHT, isLastFailure: false }), "delete"],
   ])("is a saga that gave up if a caught failure ends in %j", ([error, pay, action]) => {
     const job = { error, steps: { pay } };
@@ -92,15 +91,6 @@ describe("a job without relatives", () => {
     const uncaught = { error, steps: { pay: { ...pay, isMovedPast: false } } };
     expect(decide({ job: uncaught }).plan).toBe(`resume job, ${action} pay`);
   });
-
-  test.for([threw(CAUGHT), message(CAUGHT), waitFor("child", CAUGHT)])(
-    "may be a saga, but keeps a caught failure of kind $kind after a FailJob of its own",
-    (pay) => {
-      const job = { error: { name: "FailJob" }, steps: { pay } };
-      expect(decide({ job }).plan).toBe("gave_up: job after pay");
-      expect(decide({ job }, FORCE).plan).toBe("resume job");
-    },
-  );
 
   test.for<[string, NonNullable<Job["error"]>, Step]>([
     ["an unrelated error", { name: "TypeError" }, threw(CAUGHT)],

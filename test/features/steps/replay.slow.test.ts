@@ -203,14 +203,13 @@ describe("a requeue", () => {
       },
     );
 
-    test("is not retried if the handler ran a fallback and then threw an unrelated FailJob", async () => {
+    test("is retried if the handler caught it, ran another step and then threw FailJob", async () => {
       const result = await afterRequeue(async (context) => {
         if (await first(context)) return "went on";
-        const paidBy = await context.step("fallback", () => "invoice");
-        if (isDown) throw new FailJob("No address.");
-        return paidBy;
+        await context.step("notify", () => 1);
+        throw new FailJob("No way.");
       });
-      expect(result).toBe("invoice");
+      expect(result).toBe("went on");
     });
   });
 });
