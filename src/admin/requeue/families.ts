@@ -67,10 +67,8 @@ export interface JobForRequeue {
   readonly hasCompletedStep?: boolean;
   /** Whether the job has failed and blocks its ordering key. */
   readonly blocksOrderingKey: boolean;
-  /** The last error of a failed job. `isFromChild`: it is or wraps a `JobFailedError`. */
-  readonly error: Partial<
-    Pick<StoredError, "name" | "step" | "afterStep"> & { isFromChild: boolean }
-  > | null;
+  /** The last error of a failed job. */
+  readonly error: Partial<Pick<StoredError, "name" | "step" | "afterStep">> | null;
   /** The id of the parent job's step that waits for this job, and is woken when it finishes. */
   readonly parentStepId: number | null;
   /**
@@ -365,8 +363,7 @@ const relatedJobsSql = (archives: Archives): string => `
         and ${belongsToCurrentJob("step")} limit 1
     ) is not null,
     'error', case when error is not null then
-      json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep',
-        'isFromChild', error @? '$.**.name ? (@ == "JobFailedError")'))
+      json_strip_nulls(json_build_object('name', error ->> 'name', 'step', error ->> 'step', 'afterStep', error ->> 'afterStep'))
     end
   )), '[]')::text as jobs, (select coalesce(by_job, '{}') from parents)::text as parents, ${CALL_MARK_COLUMN}
   from job`;

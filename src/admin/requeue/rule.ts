@@ -174,6 +174,8 @@ function isParentStepDiscarded(jobs: RelatedJobs, link: ParentLink, members: Act
 const hasCompensatingJob = ({ hasCancelFollowUp, whenFailed }: JobForRequeue): boolean =>
   hasCancelFollowUp || whenFailed?.compensates === true;
 
+const PERMANENT_ERROR_NAMES: readonly unknown[] = ["FailJob", "JobFailedError", "StepFailedError"];
+
 /**
  * Whether this step's failure may be the reason why the job failed.
  *
@@ -182,17 +184,15 @@ const hasCompensatingJob = ({ hasCancelFollowUp, whenFailed }: JobForRequeue): b
  */
 const mayHaveCausedFailure = (job: JobForRequeue, step: StepForRequeue): boolean =>
   job.error?.step === undefined
-    ? (job.error?.name === "FailJob" || job.error?.isFromChild === true) && step.isLastFailure
+    ? PERMANENT_ERROR_NAMES.includes(job.error?.name) && step.isLastFailure
     : step.kind === "error" && step.name === job.error.step;
 
 /**
- * Whether the job failed with this step's error. `step.jobs` throws none, and `from` would repeat
- * its successful children, so for several children it is enough that they may be the cause.
+ * A step's error is traced through every `cause`, so it must be the job's. `step.jobs` and a wait's
+ * timeout throw nothing, so for children and waits it is enough that they may be the cause.
  */
 const causedJobFailure = (job: JobForRequeue, step: StepForRequeue): boolean =>
-  mayHaveCausedFailure(job, step) &&
-  (job.error?.step !== undefined ||
-    (step.kind === "jobs" && (job.error?.isFromChild || Number(step.children?.count) > 1)));
+  mayHaveCausedFailure(job, step) && (job.error?.step !== undefined || step.kind !== "error");
 
 /**
  * Whether a requeued job should continue or retry this step. Pending steps continue.

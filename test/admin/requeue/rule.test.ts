@@ -82,7 +82,7 @@ describe("a job without relatives", () => {
   test.for<[NonNullable<Job["error"]>, Step, string]>([
     [{ name: "FailJob" }, message(CAUGHT), "restart"],
     [{ name: "JobFailedError" }, waitFor("child", CAUGHT), "restart"],
-    [{ name: "StepFailedError" }, threw(CAUGHT), "delete"],
+    [{ name: "StepFailedError", step: "pay" }, threw(CAUGHT), "delete"],
     [{ name: "Error", step: "pay" }, threw({ ...CAUGHT, isLastFailure: false }), "delete"],
   ])("is a saga that gave up if a caught failure ends in %j", ([error, pay, action]) => {
     const job = { error, steps: { pay } };
@@ -90,6 +90,12 @@ describe("a job without relatives", () => {
     expect(decide({ job }, FORCE).plan).toBe(`resume job, ${action} pay`);
     const uncaught = { error, steps: { pay: { ...pay, isMovedPast: false } } };
     expect(decide({ job: uncaught }).plan).toBe(`resume job, ${action} pay`);
+  });
+
+  test("may be a saga, but keeps a step's caught error after a FailJob of its own", () => {
+    const job = { error: { name: "FailJob" }, steps: { pay: threw(CAUGHT) } };
+    expect(decide({ job }).plan).toBe("gave_up: job after pay");
+    expect(decide({ job }, FORCE).plan).toBe("resume job");
   });
 
   test.for<[string, NonNullable<Job["error"]>, Step]>([

@@ -19,27 +19,28 @@ const { admin, browser, cli, plain, readList, clickRequeue, runToEnd, rerun } =
 const SAGA = ENDINGS["a saga undoes its work"] as Ending;
 
 test.for([
-  ["an unrelated FailJob", () => new FailJob("No address."), ["invoice"]],
+  ["a FailJob", () => new FailJob("No address."), ["invoice", "charge"]],
   ["the child's error", (error: unknown) => error, ["invoice", "charge"]],
-  [
-    "a FailJob that it caused",
-    (cause: unknown) => new FailJob("No.", { cause }),
-    ["invoice", "charge"],
-  ],
-] as const)("a child's fallback is followed by %s", async ([, toError, effects]) => {
-  const shop = openShop(fixture, "charge");
-  const id = await shop.run(({ step }) =>
-    step.job("effect", "charge").catch(async (error: unknown) => {
-      await step("invoice", () => shop.act("invoice"));
-      if (shop.down.size > 0) throw toError(error);
-    }),
-  );
-  shop.down.clear();
-  await admin.requeue(db, id);
-  await shop.drain();
-  expect(shop.effects).toEqual(effects);
-  expect(await shop.statusOf(id)).toBe("done");
-});
+  ["an error that wraps it", (cause: unknown) => new Error("No.", { cause }), ["invoice"]],
+] as const)(
+  "the dry run says if a child runs again after its fallback and %s",
+  async ([, toError, effects]) => {
+    const shop = openShop(fixture, "charge");
+    const id = await shop.run(({ step }) =>
+      step.job("effect", "charge").catch(async (error: unknown) => {
+        await step("invoice", () => shop.act("invoice"));
+        if (shop.down.size > 0) throw toError(error);
+      }),
+    );
+    shop.down.clear();
+    const again = readList("run again", await cli("requeue", `${id}`, "--dry-run"));
+    expect(again).toHaveLength(effects.length - 1);
+    await admin.requeue(db, id);
+    await shop.drain();
+    expect(shop.effects).toEqual(effects);
+    expect(await shop.statusOf(id)).toBe("done");
+  },
+);
 
 test("every requeue that would skip a saga's undone steps says so first", async () => {
   const { id, path } = await runToEnd(SAGA);
