@@ -28,8 +28,8 @@ export async function completeStory(
   job: StoredJobDetails,
   steps: readonly StoredStep[],
 ): Promise<Story> {
-  const isNew = job.status === "queued" && job.startedAt === null && job.errors.length === 0;
-  if (isNew && !job.hasSteps) return buildStory(job, steps, {});
+  const isNewOrDone = job.status === "done" || (job.status === "queued" && job.startedAt === null);
+  if (isNewOrDone && job.errors.length === 0 && !job.hasSteps) return buildStory(job, steps, {});
   const [row] = await executor.run(READ_TRACES(tables, { id: job.id }));
   const traces: Traces = row ? JSON.parse(String(row["traces"])) : {};
   return buildStory(job, steps, traces);
