@@ -21,7 +21,9 @@ function isScripted({ library }: App, name: string, error: unknown): boolean {
   if ([FailJob, JobFailedError, SnoozeJob].some((kind) => error instanceof kind)) return true;
   const { code, cause, message } = Object(error);
   // A relay opens its own SERIALIZABLE transaction, and crossed transfers wait for each other.
-  const expected = { relay: "40001", transfer: "STEP_MISUSED", answer: "JOB_CANCELLED" }[name];
+  // The script cancels answers and refreshes, which may be running by then.
+  const cancelled = { answer: "JOB_CANCELLED", refresh: "JOB_CANCELLED" };
+  const expected = { relay: "40001", transfer: "STEP_MISUSED", ...cancelled }[name];
   if (expected !== undefined && [code, cause?.code].includes(expected)) return true;
   return /hiccups|is broken/.test(message);
 }
