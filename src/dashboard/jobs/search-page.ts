@@ -71,8 +71,8 @@ const describeLookup = (
   { hasTenants, hasSearchedPruned }: SearchResult,
   isMiss: boolean,
 ): Markup =>
-  html`<p class="none">${isMiss && `No job ${listTerms(filters).length > 0 ? "that passes these filters " : ""}has this as its id, key, tenant or tag.`}
-${isMiss && hasTenants && html`Among thousands of tenants, a pruned job's key may need <code>tenant:</code>.`}
+  html`<p class="none">${isMiss && `No job ${listTerms(filters).length > 0 ? "that passes these filters " : ""}has this as its id, idempotency key, tenant or tag.`}
+${isMiss && hasTenants && html`If you have thousands of tenants, add the key's tenant, as in <code>tenant:acme</code>.`}
 ${!hasSearchedPruned && "Pruned jobs were not searched, because this database role may not read the processed keys."}</p>`;
 
 async function errorsSection(request: PageRequest, search: Search): Promise<Markup | false> {
