@@ -30,19 +30,30 @@ const enqueueInBulk = async (producer: Child, count: number): Promise<number> =>
   return count;
 };
 
-/** With `--jobs 100000`, each workload takes about five seconds. */
+const enqueueOneByOne = async (producer: Child, jobs: number): Promise<number> =>
+  (await producer.call("enqueueFor", { clients: 24, forMs: jobs / 20 })).count;
+
+const WITH_KEYS = "contenders/idempotent.ts";
+
+/** With `--jobs 100000`, each workload takes five to fifteen seconds. */
 const WORKLOADS: readonly Workload[] = [
+  {
+    // The README's figure to plan with is half of this row's.
+    entry: {
+      ...DEFAULT_ENTRY,
+      name: "default settings: enqueued one by one with a key, each completed by commit",
+      module: WITH_KEYS,
+      settings: { defaults: true, commit: true },
+    },
+    enqueue: enqueueOneByOne,
+  },
   {
     entry: createEntry("enqueued in bulk"),
     enqueue: (producer, jobs) => enqueueInBulk(producer, jobs * 2),
   },
   {
-    entry: {
-      ...createEntry("enqueued one by one, with an idempotency key"),
-      module: "contenders/idempotent.ts",
-    },
-    enqueue: async (producer, jobs) =>
-      (await producer.call("enqueueFor", { clients: 24, forMs: jobs / 20 })).count,
+    entry: { ...createEntry("enqueued one by one, with an idempotency key"), module: WITH_KEYS },
+    enqueue: enqueueOneByOne,
   },
   {
     entry: createEntry("enqueued in bulk, each completed by commit", { commit: true }),
@@ -74,7 +85,8 @@ export const endToEnd: Benchmark = {
         cells: keys.map((key) => summarize(runs.map((run) => run[key]))),
       })),
       notes: [
-        `One process enqueues while another runs the jobs, with \`done: 0\`, concurrency ${bench.concurrency} and no-op handlers. Both share the machine with the server. Measured from the first enqueue to the last handler call.`,
+        "One process enqueues while another runs the jobs, whose handlers do no work of their own. Both share the machine with the server. Measured from the first enqueue to the last handler call.",
+        `With default settings, the worker has no options, each pool has ten connections, and finished jobs are kept. The other rows have \`done: 0\` and concurrency ${bench.concurrency}.`,
         "One by one: 24 callers, one transaction per job. Each `commit` writes one row.",
       ],
     };

@@ -20,6 +20,9 @@ type BenchHandler = HandlerFor<typeof queue, "bench", Database>;
 
 const SEED_BATCH_SIZE = 10_000;
 
+/** That of both drivers. */
+const DEFAULT_POOL_SIZE = 10;
+
 /**
  * Runs a worker until it has applied the jobs table's storage settings, as on a first deployment.
  * It also stores its retention, which must match that of the measured worker.
@@ -55,7 +58,9 @@ export function openQueue(
   { url, concurrency, settings }: ContenderOptions,
   seedOptions?: (n: number) => EnqueueOptions,
 ): Contender {
-  const { db, pool, end } = openDatabase(url, concurrency + 2, settings);
+  const hasDefaults = settings["defaults"] === true;
+  const poolSize = hasDefaults ? DEFAULT_POOL_SIZE : concurrency + 2;
+  const { db, pool, end } = openDatabase(url, poolSize, settings);
   const retention: Retention = settings["done"] === 0 ? { done: 0 } : {};
   let worker: Worker | undefined;
   return {
@@ -101,7 +106,7 @@ export function openQueue(
       worker = createWorker({
         queue,
         db,
-        concurrency,
+        ...(!hasDefaults && { concurrency }),
         handlers: { bench: single },
         retention,
       });
