@@ -69,6 +69,26 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
       ["No id"],
     ],
     [
+      "a problem's details in place of a response",
+      { response: { type: "out-of-stock", status: 409, url: "/restock", item: { id: 7 } } },
+      (e) => [e.response.type, e.response.status, e.response.url, e.response.item],
+      ["out-of-stock", 409, "/restock", { id: 7 }],
+    ],
+    [
+      "a client's own fields in a response, beside one that is too large",
+      { response: { status: 200, headers: {}, all: long + long, extensions: { cost: 9 } } },
+      (e) => e.response.extensions,
+      { cost: 9 },
+    ],
+    ["the end of a long message", { message: `${long}: bad` }, (e) => e.message, `${long}: bad`],
+    [
+      "the end of a cause's long message",
+      { cause: new Error(`${long}: bad`) },
+      (e) => [e.cause.message, Object.keys(e.cause)],
+      [`${long}: bad`, []],
+    ],
+    ["a long text as the cause", { cause: long }, (e) => e.cause, long],
+    [
       "a page token",
       { nextPageToken: "CiAK", page: { nextPageToken: "GjBp" } },
       (e) => [e.nextPageToken, e.page.nextPageToken],
@@ -105,10 +125,10 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
       { a: 1 },
     ],
     [
-      "nothing of a request",
-      { config },
-      (e) => [e.config.url, e.config.headers.accept],
-      [undefined, undefined],
+      "only the method of a request",
+      { config, request: new Request("https://example.com"), options: { method: "PUT", a: 1 } },
+      (e) => [e.config.url, e.config.headers.accept, e.config.method, e.request.method, e.options],
+      [undefined, undefined, "post", "GET", { method: "PUT", headers: {} }],
     ],
   ])("the copy keeps %s", async (_, fields, read, expected) => {
     const { handler, seen } = reading(fields, read);
@@ -138,7 +158,9 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
   test.each<[string, object, Read]>([
     ["client_secret", { intent: { client_secret: SECRET } }, (e) => e.intent.client_secret],
     ["authorization", { by: { authorization: { id: 7 } } }, (e) => e.by.authorization?.id],
-    ["options", { options: { seat: "12A" } }, (e) => e.options?.seat],
+    ["options", { options: { seat: "12A", method: "card" } }, (e) => e.options?.seat],
+    ["apiKey", { response: { status: 401, apiKey: SECRET } }, (e) => e.response.apiKey],
+    ["by", { response: { status: 409, by: new Map() } }, (e) => e.response.by],
     ["request", { by: { request: { body: SECRET } } }, (e) => e.by.request?.body],
   ])(
     "reading the private field %s fails the job, instead of giving a wrong value",
@@ -181,9 +203,11 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
       headers: { "x-shop-token": SECRET },
     };
     const query = withFields({ query: "select $1", parameters: [SECRET], args: [{ a: SECRET }] });
-    const response = { status: 400, url: `https://example.com/?key=${SECRET}`, config };
+    const url = `https://example.com/${SECRET}`;
+    const response = { status: 400, headers: {}, url, config, by, apiKey: SECRET };
+    const message = `${long} https://example.com/?key=${SECRET}`;
     await onWorker(db)(
-      reading({ by, config, query, response, tries: [query] }, String).handler,
+      reading({ message, by, config, query, response, tries: [query] }, String).handler,
       ONCE,
     );
     const stored = JSON.stringify(await fixture.rows("select value from queue_steps"));

@@ -7,6 +7,7 @@ import {
   withoutCredentials,
   withoutTokens,
 } from "../../../base/sanitize-error.js";
+import { MAX_FIELD_CHARACTERS } from "./stored-error.js";
 
 export const REDACTED = "[redacted]";
 export type Redact = (text: string) => string;
@@ -147,8 +148,6 @@ function createRedactor(errors: readonly unknown[], find: FindSecrets): Redact {
   return (text) => byForm(secrets.reduce((rest, each) => rest.replaceAll(each, REDACTED), text));
 }
 
-/** A longer cause is truncated when it is stored, so no handler can parse it. */
-const MAX_JSON_FIELD_LENGTH = 2_000;
 const JSON_STRING = /"[^"\\]*(?:\\.[^"\\]*)*"/g;
 
 /** Redacts each string of JSON text on its own. Decodes it, since servers escape "/", for example. */
@@ -172,7 +171,8 @@ export function createRedactors(errors: readonly unknown[]): Redactors {
   return {
     message: (text) => inSentence(isHttp ? withoutCredentials(text) : text),
     field: (text) =>
-      text.length <= MAX_JSON_FIELD_LENGTH &&
+      // Longer text is not stored whole, so no handler can parse it.
+      text.length <= MAX_FIELD_CHARACTERS &&
       /^\s*[{[]/.test(text) &&
       tryOrUndefined(() => JSON.parse(text))
         ? redactJson(text, inField)

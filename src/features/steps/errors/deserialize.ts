@@ -11,7 +11,7 @@ import { type Fields, type Outline, RESPONSE_KEYS, type SerializedError } from "
 /** Loggers and promises read these from any error, so a read must not fail the job. */
 const PROBED_KEYS = new Set(["cause", "errors", "code", "toJSON", "inspect", "then"]);
 /** These are not enumerable, so that a response does not reach the logs. */
-const HIDDEN_KEYS = new Set([...RESPONSE_KEYS, "data", "headers", "cause", "_zod"]);
+const HIDDEN_KEYS = new Set([...RESPONSE_KEYS, "data", "headers", "cause", "message", "_zod"]);
 
 const ZOD_ADVICE = " In place of a zod error's method, call a function such as z.flattenError.";
 
@@ -110,7 +110,7 @@ function refuseReads(
 function restorePart(step: string, key: string, part: Outline): unknown {
   if (key === "headers" && part.keys) return restoreHeaders(part);
   const isResponse = RESPONSE_KEYS.includes(key) && part.fields && !part.keys && !part.as;
-  return isResponse ? restoreResponse(part) : fromOutline(part, step);
+  return isResponse ? restoreResponse(part, step) : fromOutline(part, step);
 }
 
 function fromOutline(outline: Outline, step: string = ""): unknown {
@@ -143,15 +143,19 @@ function restoreBody({ value, as, raw, type }: Outline): unknown {
 }
 
 /** A response that had `json()` becomes a `Response` again, and any other a plain object. */
-function restoreResponse(part: Outline): object {
+function restoreResponse(part: Outline, step: string): object {
   const { headers: storedHeaders = {}, json, ...stored } = part.fields ?? {};
   const headers = restoreHeaders(storedHeaders);
-  const fields = { ...(fromOutline({ fields: stored }) as Fields), headers };
+  const fields = define(
+    fromOutline({ ...part, fields: stored }, step) as Fields,
+    { headers },
+    true,
+  );
   const request = { headers: {}, options: {}, res: {} };
   if (json === undefined) return define(fields, { config: request, request, req: request });
   const body = restoreBody({ ...json, as: "bytes", value: json }) as Uint8Array<ArrayBuffer>;
   const init = { headers: tryOrUndefined(() => new Headers(headers as never)) ?? {} };
-  const clone = (): object => restoreResponse(part);
+  const clone = (): object => restoreResponse(part, step);
   return define(new Response(body, init), { ...fields, clone });
 }
 

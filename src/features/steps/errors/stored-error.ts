@@ -76,6 +76,9 @@ export interface Outline {
 export type Outlines = Readonly<Record<string, Outline>>;
 export type Fields = Readonly<Record<string, unknown>>;
 
+/** For the fields of an error and its causes together, and again for their messages. */
+export const MAX_FIELD_CHARACTERS = 32_000;
+
 export const RESPONSE_KEYS: readonly string[] = ["response", "$response"];
 
 export const isObject = (value: unknown): value is object => Object(value) === value;
