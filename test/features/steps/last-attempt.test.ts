@@ -1,4 +1,5 @@
 import { inspect } from "node:util";
+import { FailJob } from "drizzle-queue";
 import { describe, expect, test } from "vitest";
 import { type Flow, useFlows } from "./fixture.js";
 
@@ -42,6 +43,14 @@ interface OrderSteps {
   readonly ship: () => Promise<unknown>;
   readonly act: (name: string) => Promise<unknown>;
 }
+
+test("a step's FailJob that leads to a cleanup step is reported as the first attempt", async () => {
+  const { status, effects } = await runOrder(({ step }, { act }) =>
+    step("ship", () => Promise.reject(new FailJob("No address."))).finally(() => act("unpack")),
+  );
+  const { attempt } = app.fixture.spy.all("job.failed").at(-1) ?? {};
+  expect([status, effects, attempt]).toEqual(["failed", ["unpack"], 1]);
+});
 
 test("finishing a new step resets job.attempt to 1, including in later serialized copies of `job`", async () => {
   const snapshots: unknown[] = [];
