@@ -1,11 +1,16 @@
-/** Adds to what is stored and reported about an error of the app's query, without changing it. */
+/** Adds advice to what is stored and reported about an error of the app's query, without changing it. */
 
-const copies = new WeakMap<object, object>();
+const adviceByError = new WeakMap<object, string>();
 
-/** Returns our copy of the driver's error if there is one, and otherwise that error. */
-export const withAmendments = (error: unknown): unknown => copies.get(Object(error)) ?? error;
+export const amendError = (error: Error, advice: string): void =>
+  void adviceByError.set(error, advice);
 
-/** The copy inherits all other fields, including earlier amendments. */
-export function amendError(error: object, field: "message" | "stack", value: unknown): void {
-  copies.set(error, Object.create(copies.get(error) ?? error, { [field]: { value } }));
+/** Returns a copy that inherits all other fields, if the error has advice, and otherwise the error. */
+export function withAmendments(error: unknown): unknown {
+  const advice = adviceByError.get(Object(error));
+  if (advice === undefined) return error;
+  const { message, stack } = error as Error;
+  const value = `${message}. ${advice}`;
+  const fields = { message: { value }, stack: { value: stack?.replace(message, () => value) } };
+  return Object.create(error as Error, fields);
 }

@@ -251,10 +251,10 @@ const hasStoppedCommit = ({ write, guarding }: Call<unknown>, error: unknown): b
 /** The handler still gets the driver's own error, since it may test its class and code. */
 function explainStatementTimeout(call: Call<unknown>, thrown: unknown): void {
   if (monotonicMs() < call.idleTimeoutAtMs || !isQueryCanceled(thrown)) return;
-  const error = unwrapDriverError(thrown) as Error;
-  const message = `${error.message}. A statement in commit gets what remains of the job's lease: raise lease, or split the work into steps.`;
-  amendError(error, "stack", error.stack?.replace(error.message, message));
-  amendError(error, "message", message);
+  amendError(
+    unwrapDriverError(thrown) as Error,
+    "A statement in commit gets what remains of the job's lease: raise lease, or split the work into steps.",
+  );
 }
 
 /** Most drivers report only a lost connection when the server has ended an idle transaction. */

@@ -18,16 +18,18 @@ afterAll(() => fixture.close());
 const job = () => defineJob({ payload: z.string(), maxAttempts: 2 });
 const queue = createQueue({ jobs: { plain: job(), stepped: job(), batched: job() } });
 
-test("only the stored copy of an error gets the call site, even if the error is frozen", () => {
+test("the error that the app catches gets the call site, in a stack that can be assigned", () => {
+  const error = Object.assign(new Error("No table."), { code: "42P01", severity: "ERROR" });
   const stack = "Error: No table.\n    at driver (driver.js:1:1)";
-  const error = Object.assign(new Error("No table."), { code: "42P01", severity: "ERROR", stack });
-  captureCallSite(captureCallSite)(Object.freeze(error));
-  expect(error.stack).toBe(stack);
-  expect(sanitizeError(error)).toMatchObject({
-    code: "42P01",
-    message: "No table.",
-    stack: expect.stringContaining("call-site.test"),
+  // Newer versions of V8 define the stack as an accessor.
+  Object.defineProperty(error, "stack", { get: () => stack, set() {}, configurable: true });
+  captureCallSite(captureCallSite)(error);
+  expect(Object.getOwnPropertyDescriptor(error, "stack")).toMatchObject({
+    value: expect.stringContaining("call-site.test"),
+    writable: true,
+    configurable: true,
   });
+  expect(error.message).toBe("No table.");
 });
 
 test.for([
