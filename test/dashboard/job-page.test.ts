@@ -86,10 +86,10 @@ test("the edit form asks again if the choice of steps has changed", async () => 
   const id = await failOrder();
   const path = `/edit-payload?job=${id}&name=order`;
   const fields = { ...hiddenFields(await browser.get(path), "textarea"), payload: "1" };
-  const changed = await browser.post(path, { ...fields, steps: "from:pack", confirmed: "discard" });
+  const changed = await browser.post(path, { ...fields, steps: "from=pack", confirmed: "discard" });
   expect(plain(changed)).toMatch(/tenant acme.*new step keys: "pack", "label"\./);
   expect(await drain()).toEqual([]);
-  await browser.post(path, { ...fields, steps: "from:pack", confirmed: "from:pack" });
+  await browser.post(path, { ...fields, steps: "from=pack", confirmed: "from=pack" });
   expect(await drain()).toEqual(STEPS.slice(2));
 });
 

@@ -18,12 +18,8 @@ export const ASK_FIELD: Markup = hiddenInput("ask", "1");
 /** A browser rewrites the line breaks in a field, so a step's name is sent encoded. */
 export const encodeFromStep = (from: string): string => String(new URLSearchParams({ from }));
 
-/** Reads the field `steps`. A script may send the plain name after "from:" instead. */
-export function parseFromStep(form: URLSearchParams): string | undefined {
-  const steps = form.get("steps") ?? "";
-  if (steps.startsWith("from:")) return steps.slice("from:".length);
-  return new URLSearchParams(steps).get("from") ?? undefined;
-}
+export const parseFromStep = (form: URLSearchParams): string | undefined =>
+  new URLSearchParams(form.get("steps") ?? "").get("from") ?? undefined;
 
 /** Shows what a requeue would do, with the choice that overrides `keys_taken`. */
 export function renderRequeuePreview(
