@@ -77,7 +77,7 @@ type PageOptionValues = OptionValues<typeof PAGE_OPTIONS & typeof PAYLOAD_OPTION
 const MENTIONS_OPTION = {
   mentions: stringOption(
     "text",
-    "Search payloads, keys, tags and errors for these words, ignoring case",
+    "Search payloads, names, states, keys, tags and errors for these words",
   ),
 };
 const MENTIONS_BUDGET_MS = 10_000;
