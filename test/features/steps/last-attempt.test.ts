@@ -52,6 +52,16 @@ test("a step's FailJob that leads to a cleanup step is reported as the first att
   expect([status, effects, attempt]).toEqual(["failed", ["unpack"], 1]);
 });
 
+test("a FailJob after a step has used all attempts is reported as the last attempt", async () => {
+  await runOrder((_, { ship, act }) =>
+    ship().catch(async (cause) => {
+      await act("refund");
+      throw new FailJob("Refunded.", { cause });
+    }),
+  );
+  expect(app.fixture.spy.all("job.failed").at(-1)?.attempt).toBe(3);
+});
+
 test("finishing a new step resets job.attempt to 1, including in later serialized copies of `job`", async () => {
   const snapshots: unknown[] = [];
   await using _worker = await app.start(async ({ job, step }) => {
