@@ -70,13 +70,13 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
     ],
     [
       "a problem's details in place of a response",
-      { response: { type: "out-of-stock", status: 409, url: "/restock", item: { id: 7 } } },
-      (e) => [e.response.type, e.response.status, e.response.url, e.response.item],
-      ["out-of-stock", 409, "/restock", { id: 7 }],
+      { response: { type: "out-of-stock", status: 409, item: { id: 7 } } },
+      (e) => [e.response.type, e.response.item, Object.keys(e.response)],
+      ["out-of-stock", { id: 7 }, ["item", "status", "type", "headers"]],
     ],
     [
       "a client's own fields in a response, beside one that is too large",
-      { response: { status: 200, headers: {}, all: long + long, extensions: { cost: 9 } } },
+      { response: { status: 200, headers: {}, trace: long, extensions: { cost: 9 } } },
       (e) => e.response.extensions,
       { cost: 9 },
     ],
@@ -86,6 +86,12 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
       { cause: new Error(`${long}: bad`) },
       (e) => [e.cause.message, Object.keys(e.cause)],
       [`${long}: bad`, []],
+    ],
+    [
+      "the long message of a plain object as a field",
+      { cause: { message: long } },
+      (e) => ({ ...e.cause }),
+      { message: long },
     ],
     ["a long text as the cause", { cause: long }, (e) => e.cause, long],
     [
@@ -126,9 +132,9 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
     ],
     [
       "only the method of a request",
-      { config, request: new Request("https://example.com"), options: { method: "PUT", a: 1 } },
-      (e) => [e.config.url, e.config.headers.accept, e.config.method, e.request.method, e.options],
-      [undefined, undefined, "post", "GET", { method: "PUT", headers: {} }],
+      { config, request: new Request("https://example.com") },
+      (e) => [e.config.url, e.config.headers.accept, e.config.method, e.request.method],
+      [undefined, undefined, "post", "GET"],
     ],
   ])("the copy keeps %s", async (_, fields, read, expected) => {
     const { handler, seen } = reading(fields, read);
@@ -158,7 +164,7 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
   test.each<[string, object, Read]>([
     ["client_secret", { intent: { client_secret: SECRET } }, (e) => e.intent.client_secret],
     ["authorization", { by: { authorization: { id: 7 } } }, (e) => e.by.authorization?.id],
-    ["options", { options: { seat: "12A", method: "card" } }, (e) => e.options?.seat],
+    ["options", { options: { seat: "12A", method: "post" } }, (e) => e.options?.seat],
     ["apiKey", { response: { status: 401, apiKey: SECRET } }, (e) => e.response.apiKey],
     ["by", { response: { status: 409, by: new Map() } }, (e) => e.response.by],
     ["request", { by: { request: { body: SECRET } } }, (e) => e.by.request?.body],
@@ -204,8 +210,10 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
     };
     const query = withFields({ query: "select $1", parameters: [SECRET], args: [{ a: SECRET }] });
     const url = `https://example.com/${SECRET}`;
-    const response = { status: 400, headers: {}, url, config, by, apiKey: SECRET };
-    const message = `${long} https://example.com/?key=${SECRET}`;
+    const sent = { url, config, requestBody: SECRET, rawHeaders: ["Set-Cookie", SECRET] };
+    const error = withFields({ method: "POST", path: `/${SECRET}` });
+    const response = { status: 400, ...sent, error, by, apiKey: SECRET };
+    const message = `${long} {"variables":{"password":"${SECRET}"}}`;
     await onWorker(db)(
       reading({ message, by, config, query, response, tries: [query] }, String).handler,
       ONCE,

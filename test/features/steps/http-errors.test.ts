@@ -226,6 +226,22 @@ describe.each([true, false])("a step with options: %s", (hasOptions) => {
     return [body?.id, body?.errors[0].code];
   };
 
+  test(`${PREVIOUS_VERSION} replays a long message and a response's other fields`, async () => {
+    const error = new Error(`${"x".repeat(5_000)}: invalid data`);
+    const call = () => Promise.reject(Object.assign(error, { response: { status: 409, id: 7 } }));
+    const read: Read = (e) => [e.message.slice(-12), e.response.id];
+    const { flow, seen } = catching(call, hasOptions, read);
+    const id = await app.enqueue();
+    await using first = await startWorker(currentRelease, flow);
+    await app.fixture.spy.next("job.waits");
+    await first.stop();
+    seen.length = 0;
+    await app.approve();
+    await using _second = await startWorker(await importRelease(PREVIOUS_VERSION), flow);
+    await app.result(id);
+    expect(seen.at(-1)).toEqual(["invalid data", 7]);
+  });
+
   describe.each(["axios", "ky", "got", "ofetch"] as const)("across releases, with %s", (name) => {
     test.each([
       [PREVIOUS_VERSION, "the source"],

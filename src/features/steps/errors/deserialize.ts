@@ -6,7 +6,13 @@ import { tryGetProperty, tryOrUndefined } from "../../../base/safe-read.js";
 import type { ErrorClasses } from "../../../define/messages.js";
 import { stepMisusedError } from "../step-rules.js";
 import { resolveClass } from "./classes.js";
-import { type Fields, type Outline, RESPONSE_KEYS, type SerializedError } from "./stored-error.js";
+import {
+  type Fields,
+  isRequestField,
+  type Outline,
+  RESPONSE_KEYS,
+  type SerializedError,
+} from "./stored-error.js";
 
 /** Loggers and promises read these from any error, so a read must not fail the job. */
 const PROBED_KEYS = new Set(["cause", "errors", "code", "toJSON", "inspect", "then"]);
@@ -55,7 +61,11 @@ function restoreFields(
   ];
   // jsonb reorders keys, and every run must get the same copy.
   for (const [key, value] of all.sort(([a], [b]) => (a < b ? -1 : 1)))
-    define(copy, { [key]: value }, !(HIDDEN_KEYS.has(key) && Object.hasOwn(parts, key)));
+    define(
+      copy,
+      { [key]: value },
+      !HIDDEN_KEYS.has(key) || !Object.hasOwn(parts, key) || key in fields,
+    );
   for (const [key, value] of Object.entries(brands))
     define(copy, { [Symbol.for(key)]: value }, key !== DETAILS_KEY);
 }
@@ -69,9 +79,7 @@ function replaceLostFields(
 ): object {
   const lost = stored.lostFields?.filter((key) => !Object.hasOwn(copy, key)) ?? [];
   // Handlers test and log the request, so `config.url` and `config.headers.accept` must not throw.
-  const isRequest = (key: string): boolean =>
-    /^(config|req|request)$/.test(key) || (key === "options" && "response" in copy);
-  for (const key of lost.filter(isRequest)) define(copy, { [key]: { headers: {} } });
+  for (const key of lost) if (isRequestField(copy, key)) define(copy, { [key]: { headers: {} } });
   const { prototype, lostName } = resolveClass(stored, classes);
   // A class that has been listed since then brings its methods back.
   const missing = lost.filter((key) => typeof tryGetProperty(prototype, key) !== "function");
@@ -146,11 +154,8 @@ function restoreBody({ value, as, raw, type }: Outline): unknown {
 function restoreResponse(part: Outline, step: string): object {
   const { headers: storedHeaders = {}, json, ...stored } = part.fields ?? {};
   const headers = restoreHeaders(storedHeaders);
-  const fields = define(
-    fromOutline({ ...part, fields: stored }, step) as Fields,
-    { headers },
-    true,
-  );
+  const outline = { ...part, fields: stored, keys: Object.keys(stored).sort() };
+  const fields = define(fromOutline(outline, step) as Fields, { headers }, true);
   const request = { headers: {}, options: {}, res: {} };
   if (json === undefined) return define(fields, { config: request, request, req: request });
   const body = restoreBody({ ...json, as: "bytes", value: json }) as Uint8Array<ArrayBuffer>;

@@ -81,4 +81,8 @@ export const MAX_FIELD_CHARACTERS = 32_000;
 
 export const RESPONSE_KEYS: readonly string[] = ["response", "$response"];
 
+/** Whether a client keeps its request in this field of an error. */
+export const isRequestField = (error: object, key: string): boolean =>
+  /^(config|req|request)$/.test(key) || (key === "options" && "response" in error);
+
 export const isObject = (value: unknown): value is object => Object(value) === value;
