@@ -322,6 +322,13 @@ export const CRASH_POINTS: readonly CrashPoint[] = [
     statement: SETTLE_END_PATTERN,
     nth: 2,
   },
+  {
+    name: "read the steps for a follow-up",
+    by: "worker",
+    statement: /^read_follow_up_steps/,
+    // A job that has run before may have steps.
+    after: { statement: /_followed/, deed: "kill-before" },
+  },
   { name: "settle: fail, with a follow-up", by: "worker", statement: /_followed/ },
   { name: "settle: delete", by: "worker", statement: /(^|_)remove/, retention: "delete" },
   {
