@@ -109,7 +109,7 @@ test.each([
   ["the body or headers", "features/steps/errors/store-response.ts", "MAX_BODY_BYTES", bytes],
   ["the other fields of", "features/steps/errors/serialize.ts", "MAX_FIELD_CHARACTERS", count],
   ["the body or headers", "features/steps/errors/step-errors.ts", "SHORT_BODY_BYTES", bytes],
-  ["the values of steps", "features/steps/sql/cancelled.ts", "MAX_STEP_VALUES_BYTES", mib],
+  ["the values of steps", "features/steps/sql/follow-up-steps.ts", "MAX_STEP_VALUES_BYTES", mib],
   ["how long a message", "features/steps/worker.ts", "MESSAGE_RETENTION_DAYS", days],
   ["output |", "features/output/chunk-list.ts", "MAX_CHUNKS", count],
   ["output |", "features/output/chunk-list.ts", "MAX_OUTPUT_BYTES", mib],

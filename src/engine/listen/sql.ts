@@ -60,12 +60,15 @@ export interface RegistrationResult {
   readonly pausedNames?: readonly string[];
 }
 
+/** The number of the table format that this release knows. Each migration of ours raises it. */
+const TABLE_FORMAT = 7;
+
 const REGISTER = statement(
   "register",
   `
   insert into {workers} as worker (id, queues, names, cancel_names, poll_interval_ms, waiting, started_at, seen_at, table_format)
   values ($worker, $queues::text::text[], $names::text::text[], $cancel_names::text::text[], $poll_interval_ms::int,
-    $waiting::boolean, statement_timestamp(), statement_timestamp(), 7)
+    $waiting::boolean, statement_timestamp(), statement_timestamp(), ${TABLE_FORMAT})
   on conflict (id) do update set waiting = excluded.waiting, seen_at = excluded.seen_at
   returning exists (select from pg_listening_channels() as channel where channel = $channel) as is_listening,
     (select json_agg(queue)::text from {controls} where paused_at is not null and queue = any($queues::text::text[])) as paused,

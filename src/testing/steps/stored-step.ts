@@ -1,10 +1,10 @@
 /** The row type of the in-memory step store, and in-memory equivalents of the step queries. */
 import type { Executor } from "../../db/executor.js";
-import {
-  type CancelledJobStep,
-  MAX_STEP_VALUES_BYTES,
-} from "../../features/steps/sql/cancelled.js";
 import { type ChildOutcome, MAX_RESULTS_BYTES } from "../../features/steps/sql/children.js";
+import {
+  type FollowUpStep,
+  MAX_STEP_VALUES_BYTES,
+} from "../../features/steps/sql/follow-up-steps.js";
 import { type FinishedStep, readFinishedSteps } from "../../features/steps/sql/load.js";
 import type { NewStep } from "../../features/steps/sql/write.js";
 
@@ -63,14 +63,14 @@ export const remainingWaitMs = ({ dueAtMs }: StoredStep, nowMs: number): number 
  * @param getChildOutcomes Takes a step that waits for child jobs. Returns their outcomes as JSON,
  * or null if some are unfinished.
  */
-export function toCancelledJobSteps(
+export function toFollowUpSteps(
   steps: readonly StoredStep[],
   getChildOutcomes: (wait: StoredStep) => string | null,
-): readonly CancelledJobStep[] {
+): readonly FollowUpStep[] {
   const last = Number.MAX_SAFE_INTEGER;
   const read = steps
     .toSorted((a, b) => (a.position ?? last) - (b.position ?? last))
-    .flatMap((step): readonly CancelledJobStep[] => {
+    .flatMap((step): readonly FollowUpStep[] => {
       const { kind, name, jobs } = step;
       if (kind !== "step" && kind !== "jobs") return [];
       const text = step.position === null ? getChildOutcomes(step) : step.value;
@@ -78,7 +78,7 @@ export function toCancelledJobSteps(
       const children = isDone ? null : jobs;
       return [{ kind, name, isDone, hasValue: text !== null, text, children }];
     });
-  const valueBytes = ({ isDone, text }: CancelledJobStep): number =>
+  const valueBytes = ({ isDone, text }: FollowUpStep): number =>
     isDone && text !== null ? jsonbBytes(JSON.parse(text)) : 0;
   let bytes = 0;
   const tooLarge = read

@@ -363,7 +363,7 @@ describe("requeueing a cancelled job", () => {
 test.each([
   ["save_cancel_hooks", "loses its response"],
   ["find_cancelled", "loses its response"],
-  ["read_cancelled_steps", "loses its response"],
+  ["read_follow_up_steps", "loses its response"],
   ["follow_up_cancelled", "never arrives"],
   ["follow_up_cancelled", "loses its response"],
 ])(

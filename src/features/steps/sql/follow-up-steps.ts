@@ -10,8 +10,8 @@ import { withoutJit } from "../../../db/transactions/transaction-settings.js";
 import { belongsToCurrentJob, childIdsSql } from "../../../row/steps.js";
 import { collectChildOutcomesSql, STEP_VALUE_TEXT_SQL } from "./children.js";
 
-/** A step of a cancelled job: either a callback or a wait for child jobs. */
-export interface CancelledJobStep {
+/** A step of a cancelled or failed job: either a callback or a wait for child jobs. */
+export interface FollowUpStep {
   readonly kind: "step" | "jobs";
   readonly name: string;
   /** True if the step succeeded, including all of its child jobs. */
@@ -26,8 +26,8 @@ export interface CancelledJobStep {
 }
 
 /**
- * The step values of a cancelled job are passed to the job that cleans up after it. This is the
- * maximum total size of those values, as JSON.
+ * A job's step values are passed to the follow-up that cleans up after it. This is the maximum
+ * total size of those values, as JSON.
  */
 export const MAX_STEP_VALUES_BYTES = 1_024 * 1_024;
 
@@ -39,14 +39,14 @@ const fitsSizeLimitSql = (bytes: string): string =>
   `sum(${bytes}) over (partition by job_id order by ${bytes}, id) <= ${MAX_STEP_VALUES_BYTES}`;
 
 /**
- * Reads the steps of cancelled jobs:
+ * Reads the steps of the given jobs:
  *
  * 1. Read the steps. If a step was still waiting for child jobs, collect their outcomes.
  * 2. Drop the largest step values until the rest fit the size limit.
  * 3. Return everything as one JSON array.
  */
-const READ_CANCELLED_STEPS = statement(
-  "read_cancelled_steps",
+const READ_FOLLOW_UP_STEPS = statement(
+  "read_follow_up_steps",
   withoutJit(
     `
   with stored as materialized (
@@ -79,12 +79,12 @@ const READ_CANCELLED_STEPS = statement(
 );
 
 /** Returns the steps in completion order. */
-export async function readCancelledSteps(
+export async function readFollowUpSteps(
   executor: Executor,
   tables: TableNames,
   ids: readonly number[],
-): Promise<readonly (CancelledJobStep & { readonly jobId: number })[]> {
+): Promise<readonly (FollowUpStep & { readonly jobId: number })[]> {
   if (ids.length === 0) return [];
-  const [row] = await executor.run(READ_CANCELLED_STEPS(tables, { ids: pgIntArray(ids) }));
+  const [row] = await executor.run(READ_FOLLOW_UP_STEPS(tables, { ids: pgIntArray(ids) }));
   return JSON.parse(String(row?.["steps"]));
 }
