@@ -45,9 +45,13 @@ interface OrderSteps {
 }
 
 test("a step's FailJob that leads to a cleanup step is reported as the first attempt", async () => {
-  const { status, effects } = await runOrder(({ step }, { act }) =>
-    step("ship", () => Promise.reject(new FailJob("No address."))).finally(() => act("unpack")),
-  );
+  const { status, effects } = await runOrder(async ({ step }, { act }) => {
+    try {
+      await step("ship", () => Promise.reject(new FailJob("No address.")));
+    } finally {
+      await act("unpack");
+    }
+  });
   const { attempt } = app.fixture.spy.all("job.failed").at(-1) ?? {};
   expect([status, effects, attempt]).toEqual(["failed", ["unpack"], 1]);
 });
