@@ -204,14 +204,14 @@ test("the form refuses, and offers to reuse the child's result", async () => {
   const { id } = await failOrder("new key");
   const path = `/edit-payload?job=${id}&name=order`;
   const payload = JSON.stringify({ via: "new key", amount: RIGHT });
-  const script = { payload, steps: "from:pay" };
+  const script = { payload, steps: "from=pay" };
   const fields = { ...hiddenFields(await browser.get(path), "textarea"), ...script };
-  for (const sent of [script, fields, { ...fields, confirmed: "from:pay" }])
+  for (const sent of [script, fields, { ...fields, confirmed: "from=pay" }])
     expect((await browser.post(path, sent)).text).toContain(`delete ${id + 1} --free-key`);
   expect((await browser.post(path, fields)).body).toContain('name="reuseResults">');
   const asked = await browser.post(path, { ...fields, reuseResults: "on" });
-  expect(asked.body).toMatch(/name="reuseResults" checked>.*name="confirmed" value="from:pay"/s);
-  await browser.post(path, { ...fields, reuseResults: "on", confirmed: "from:pay" });
+  expect(asked.body).toMatch(/name="reuseResults" checked>.*name="confirmed" value="from=pay"/s);
+  await browser.post(path, { ...fields, reuseResults: "on", confirmed: "from=pay" });
   expect(await finish(id)).toEqual([[RIGHT], "done"]);
 });
 

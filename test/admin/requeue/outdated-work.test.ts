@@ -143,7 +143,7 @@ test("the form names the step, and offers to run again from it", async () => {
   const fields = { payload: JSON.stringify({ via: "sleep", amount: RIGHT }) };
   const refused = await browser.post(path, { ...fields, steps: "keep" });
   expect(refused.body).toMatch(/was not corrected.*value="from=trial"/s);
-  await browser.post(path, { ...fields, steps: "from:trial" });
+  await browser.post(path, { ...fields, steps: "from=trial" });
   expect(await drain()).toEqual([RIGHT]);
 });
 

@@ -137,7 +137,7 @@ export function createOperator(fixture: Fixture) {
     const form = { ...hiddenFields(page, "this step: quote"), action: "requeue-from" };
     const asked = await browser.post(path, form);
     const editPath = `/edit-payload?job=${id}&name=${ending.name ?? "order"}`;
-    const edit = { payload: "{}", steps: "from:quote", ask: "1" };
+    const edit = { payload: "{}", steps: "from=quote", ask: "1" };
     for (const text of [
       plain(asked),
       plain(await browser.post(editPath, edit)),
