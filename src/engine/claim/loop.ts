@@ -417,6 +417,8 @@ const buildClaimShape = ({ extensions = [], batchSizes }: ClaimRequest): ClaimSq
   capacity: CAPACITY_PARAMS_SQL,
   filter: extensions.map(({ filter = "" }) => filter).join(""),
   recoveryFilter: extensions.map(({ recoveryFilter = "" }) => recoveryFilter).join(""),
-  prefetch: batchSizes === undefined ? DEFAULT_PREFETCH_RULE : BATCH_PREFETCH_RULE,
+  prefetch: batchSizes
+    ? BATCH_PREFETCH_RULE
+    : (extensions.find(({ prefetch }) => prefetch)?.prefetch ?? DEFAULT_PREFETCH_RULE),
   extraReturning: "",
 });

@@ -77,10 +77,7 @@ export interface ClaimRequest {
   readonly names: readonly string[];
   /** The number of free handler slots. Unlike `prefetch`, these may also be filled with retries. */
   readonly free: number;
-  /**
-   * How many jobs to prefetch beyond the free slots. Only jobs that have never been tried are
-   * prefetched.
-   */
+  /** How many jobs to prefetch beyond the free slots. A {@link PrefetchRule} says which. */
   readonly prefetch: number;
   /**
    * The maximum batch size of each batch handler, by job name. If set, the claim prefetches only
@@ -235,7 +232,7 @@ export interface ClaimKind {
  */
 export interface ClaimExtension
   extends Partial<ClaimKind>,
-    Partial<Pick<ClaimSqlParts, "filter" | "recoveryFilter">> {
+    Partial<Pick<ClaimSqlParts, "filter" | "recoveryFilter" | "prefetch">> {
   readonly name: string;
 }
 

@@ -6,7 +6,11 @@ import type { Executor } from "../../db/executor.js";
 import { ASSERT_PASS_SQL, assertFailSql } from "../../db/statements/sql-assert.js";
 import { readIntegers, statement, statementByShape } from "../../db/statements/statement.js";
 import type { TableNames } from "../../db/table-names.js";
-import type { PrefetchRule } from "../../engine/claim/request.js";
+import {
+  type ClaimExtension,
+  DEFAULT_PREFETCH_RULE,
+  type PrefetchRule,
+} from "../../engine/claim/request.js";
 import { BATCH_RETRY_SQL } from "../../engine/claim/result.js";
 import {
   ALREADY_PROCESSED,
@@ -127,6 +131,19 @@ export async function completeBatch(
     return { isComplete: false, alreadyProcessedIds: readIntegers(ids) };
   }
 }
+
+/**
+ * Lets a claim that prefetches any new job take the rejected jobs of a batch too, or they would
+ * come back only a few at a time. It reads the errors of every retry, so other workers omit it.
+ */
+export const PREFETCH_REJECTED: ClaimExtension = {
+  name: "rejoining",
+  prefetch: {
+    ...DEFAULT_PREFETCH_RULE,
+    rowFilter: `(attempts = 0 or expired_leases = 0 and ${BATCH_RETRY_SQL} is not null)
+    and attempts < max_attempts - 1`,
+  },
+};
 
 /** SQL for the maximum batch size of the current row's handler. Null for a single-job handler. */
 const BATCH_SIZE_SQL = "((select $batch_sizes::text::jsonb) ->> name)::int";

@@ -78,6 +78,24 @@ describe.for(RUNNERS)("on a %s", (runner) => {
     expect(await summarize()).toEqual([{ status: "done", attempts, count: 200 }]);
   });
 
+  test("rejected jobs are retried together after fast calls have raised the prefetch", async () => {
+    const queue = define({ backoff: { hours: 1 } });
+    const { sizes, handlers } = recordCalls((jobs, call) => {
+      if (call === 1) for (const { reject } of jobs) reject(new Error("503"));
+    });
+    const count = async (where: string) =>
+      (await fixture.rows(`select from queue_jobs where ${where}`)).length;
+    await enqueue(queue, 20);
+    await start(runner, { queue, handlers: { embed: { ...handlers.embed, batch: { max: 20 } } } });
+    await waitUntil("the retries wait", async () => (await count("last_error is not null")) === 20);
+    await enqueue(queue, 400);
+    await waitUntil("the others are done", async () => (await count("status = 'done'")) === 400);
+    sizes.length = 1;
+    await fixture.rows("update queue_jobs set available_at = now() where outcome is null");
+    await waitForEnd();
+    expect(sizes).toEqual([20, 20]);
+  });
+
   test.for(["before", "after"])("an around hook that throws %s the handler", async (when) => {
     const queue = define();
     const { handlers } = recordCalls(() => undefined);
