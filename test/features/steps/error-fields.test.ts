@@ -93,6 +93,12 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
       (e) => ({ ...e.cause }),
       { message: long },
     ],
+    [
+      "the error in a response, without its request's path",
+      { response: { status: 404, error: withFields({ status: 404, method: "GET", path: "/a" }) } },
+      (e) => e.response.error,
+      { status: 404, method: "GET" },
+    ],
     ["a long text as the cause", { cause: long }, (e) => e.cause, long],
     [
       "a page token",
@@ -166,6 +172,7 @@ describe.each([false, true])("a step with options: %s", (hasOptions) => {
     ["authorization", { by: { authorization: { id: 7 } } }, (e) => e.by.authorization?.id],
     ["options", { options: { seat: "12A", method: "post" } }, (e) => e.options?.seat],
     ["apiKey", { response: { status: 401, apiKey: SECRET } }, (e) => e.response.apiKey],
+    ["url", { response: { status: 402, url: "https://example.com" } }, (e) => e.response.url],
     ["by", { response: { status: 409, by: new Map() } }, (e) => e.response.by],
     ["request", { by: { request: { body: SECRET } } }, (e) => e.by.request?.body],
   ])(

@@ -62,10 +62,10 @@ export async function prefetchBody(error: unknown): Promise<void> {
 /** An app may have put a client's error or response into a body. Both hold the request. */
 function withoutRequests(this: Fields, key: string, value: unknown): unknown {
   const raw = this[key];
-  // The `error` of superagent's response has the request's method and path.
-  const isClientError = (): boolean =>
-    isHttpClientError(raw) || ("method" in Object(raw) && "path" in Object(raw));
-  if (raw instanceof Error ? isClientError() : Object(raw).request instanceof Stream) return {};
+  if (raw instanceof Error ? isHttpClientError(raw) : Object(raw).request instanceof Stream)
+    return {};
+  // The `error` of superagent's response has the request's path and query.
+  if (key === "path" && this instanceof Error && "method" in this) return undefined;
   return typeof value === "bigint" ? String(value) : value;
 }
 
