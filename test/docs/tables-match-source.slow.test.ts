@@ -107,7 +107,7 @@ test.each([
   ["the results of one", "features/steps/sql/children.ts", "MAX_RESULTS_BYTES", mib],
   ["caught errors", "features/steps/step-rules.ts", "MAX_STEP_ERRORS", count],
   ["the body or headers", "features/steps/errors/store-response.ts", "MAX_BODY_BYTES", bytes],
-  ["the other fields of", "features/steps/errors/serialize.ts", "MAX_FIELD_CHARACTERS", count],
+  ["the other fields of", "features/steps/errors/stored-error.ts", "MAX_FIELD_CHARACTERS", count],
   ["the body or headers", "features/steps/errors/step-errors.ts", "SHORT_BODY_BYTES", bytes],
   ["the values of steps", "features/steps/sql/follow-up-steps.ts", "MAX_STEP_VALUES_BYTES", mib],
   ["how long a message", "features/steps/worker.ts", "MESSAGE_RETENTION_DAYS", days],
